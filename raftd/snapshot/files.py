@@ -333,8 +333,10 @@ class SnapshotStore:
     def bytes_present(self, snapshot_id: str) -> int:
         """Return the bytes that receiving a snapshot reuses or frees: its file, and all parts."""
         file = self.find(snapshot_id)
-        if file is not None:
-            return file.size
+        return self.partial_bytes() if file is None else file.size
+
+    def partial_bytes(self) -> int:
+        """Return the size of the partial downloads."""
         total = 0
         for path in self.directory.glob(f"*{PART}"):
             with contextlib.suppress(FileNotFoundError):  # A worker thread may delete it.

@@ -35,7 +35,7 @@ SAVED_FOLDER: Final = "saved"
 """In the data directory: the states that were replaced although they differed."""
 
 _ATTEMPTS: Final = 3
-"""A change of the members, or a broken connection, can spoil a transfer."""
+"""Attempts in a row without progress. A change of the members or a damaged frame can spoil one."""
 
 _PATIENCE_ELECTIONS: Final = 10
 """Election timeouts without an applied entry after which a repair stops waiting for more."""
@@ -259,13 +259,17 @@ class Repair:
         return plan
 
     async def _take_state(self, source: int, ask: AskForState) -> None:
+        failures = most_received = 0
         try:
-            for attempts_left in reversed(range(_ATTEMPTS)):
+            while True:
                 self.awaits, self.log_needed_from = source, self._store.first_index()
                 try:
                     return await ask(source, self._lowest_useful_index())
                 except AdminError as error:
-                    if tries_again := error.retryable and attempts_left:
+                    failures += 1
+                    if (received := self._files.partial_bytes()) > most_received:
+                        failures, most_received = 0, received
+                    if tries_again := error.retryable and failures < _ATTEMPTS:
                         await asyncio.sleep(self._node.election_timeout)
                     # A file that has arrived is installed without its sender.
                     await self._after_other_snapshot()

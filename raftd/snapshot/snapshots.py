@@ -73,7 +73,8 @@ class Snapshots:
         if self._sender.busy and self._node.raft.leader_id not in (0, self._node.id):
             self._sender.forget_all()
         if not self._receiver.busy:
-            self.files.drop_obsolete_parts(self._applier.index)
+            if not self._node.cluster.outvoted_at:  # A repair takes a snapshot of an applied index.
+                self.files.drop_obsolete_parts(self._applier.index)
             if self._unverified:
                 self._verify_files()
         self._maker.consider()

@@ -99,3 +99,31 @@ def test_a_transfer_that_was_given_up_replaces_nothing():
             "its end", lambda: logged(node, "snapshot not installed") or logged(node, "repaired")
         )
         assert is_withheld(node)
+
+
+DAMAGES_EVERY_THIRD_CHUNK = """
+import itertools
+from raftd.transport import dial
+
+def seal_frame(payload, seal_frame=dial.seal_frame, chunks=itertools.count(1)):
+    frame = seal_frame(payload)
+    if len(frame) > 250_000 and next(chunks) % 3 == 0:
+        return frame[:-1] + bytes([frame[-1] ^ 1])
+    return frame
+
+dial.seal_frame = seal_frame
+"""
+
+
+def test_a_transfer_resumes_for_as_long_as_it_makes_progress():
+    with ThreadPoolExecutor() as pool, Incident(3, "--snapshot-rate", "2MiB") as cluster:
+        cluster[2].customize(DAMAGES_EVERY_THIRD_CHUNK)
+        node = start_outvoted(cluster)
+        for number in range(6):
+            cluster.put(f"large{number}", os.urandom(200_000))
+        with node.client(DEADLINE) as client:
+            running = pool.submit(client.repair)
+            wait_for("the repair", lambda: cluster.put("load") and running.done(), 2 * DEADLINE)
+            assert running.result().node == 3
+        assert node.status().counters["damaged_frames"] >= 3
+        cluster.check_sound(balance="right")
