@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import errno
 from collections.abc import Awaitable, Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -89,8 +89,14 @@ class RepairPlan:
     backup: Path | None
 
 
-def choose_source(node: RaftLoop, witnesses: Witnesses) -> tuple[list[int], int]:
-    """Return the majority that outvotes this node, and the member to take the state from."""
+def choose_source(
+    node: RaftLoop, witnesses: Witnesses, full: Collection[int] = ()
+) -> tuple[list[int], int]:
+    """Return the majority that outvotes this node, and the member to take the state from.
+
+    Args:
+        full: Members that had no space for a snapshot; they come last.
+    """
     majority = witnesses.majority()
     if not majority:
         raise AdminError(
@@ -103,7 +109,9 @@ def choose_source(node: RaftLoop, witnesses: Witnesses) -> tuple[list[int], int]
         )
     lagging = node.cluster.facts().lagging
     # A follower, if there is one in sync: the leader has more to do.
-    return majority, min(majority, key=lambda k: (k in lagging, k == node.cluster.leader, k))
+    return majority, min(
+        majority, key=lambda k: (k in full, k in lagging, k == node.cluster.leader, k)
+    )
 
 
 class Repair:
@@ -237,7 +245,7 @@ class Repair:
         if plan.source:
             await self._after_other_snapshot()
             await self.save_if_different()
-            await self._take_state(plan.source, ask)
+            plan = replace(plan, source=await self._take_state(plan, ask))
         await self._while_applying(lambda: not witnesses.standing.repaired_at, witnesses.ask)
         if witnesses.standing.repaired_at:
             raise AdminError(
@@ -258,27 +266,35 @@ class Repair:
             )
         return plan
 
-    async def _take_state(self, source: int, ask: AskForState) -> None:
+    async def _take_state(self, plan: RepairPlan, ask: AskForState) -> int:
+        """Have the state replaced; return the member that was asked last."""
+        majority, source = plan.majority, plan.source
         failures = most_received = 0
+        full: set[int] = set()
         try:
             while True:
                 self.awaits, self.log_needed_from = source, self._store.first_index()
                 try:
-                    return await ask(source, self._lowest_useful_index())
+                    await ask(source, self._lowest_useful_index())
+                    return source
                 except AdminError as error:
                     failures += 1
                     if (received := self._files.partial_bytes()) > most_received:
                         failures, most_received = 0, received
-                    if tries_again := error.retryable and failures < _ATTEMPTS:
+                    tries_again = error.retryable and failures < _ATTEMPTS
+                    if error.code == Code.QUOTA:
+                        full.add(source)
+                        tries_again = not full.issuperset(majority)
+                    elif tries_again:
                         await asyncio.sleep(self._node.election_timeout)
                     # A file that has arrived is installed without its sender.
                     await self._after_other_snapshot()
                     if self.awaits == 0:
-                        return None  # Only the answer was lost.
+                        return source  # Only the answer was lost.
                     if not tries_again:
                         error.retryable = False
                         raise
-                _, source = choose_source(self._node, self._witnesses)
+                majority, source = choose_source(self._node, self._witnesses, full)
         finally:
             self.awaits = self.log_needed_from = 0
 

@@ -14,7 +14,7 @@ from tests.daemon.soundness.incident import (
     wait_for_ticks,
 )
 from tests.harness import faulty
-from tests.harness.ctl import raftctl
+from tests.harness.ctl import on, raftctl
 from tests.harness.processes import DEADLINE, wait_for
 
 pytestmark = pytest.mark.long
@@ -127,3 +127,16 @@ def test_a_transfer_resumes_for_as_long_as_it_makes_progress():
             assert running.result().node == 3
         assert node.status().counters["damaged_frames"] >= 3
         cluster.check_sound(balance="right")
+
+
+def test_another_member_sends_the_state_if_the_source_is_low_on_space():
+    with Incident() as cluster:
+        node = start_outvoted(cluster)
+        for full in (1, 2):
+            cluster[full].restart_as(cluster[full].release, "--min-free-disk", str(2**50))
+        wait_for("a majority", lambda: on(node, "repair", "--dry-run").code == 0)
+        assert repair(node, expect=8)["code"] == "QUOTA"
+        cluster.restart(1)
+        wait_for("a majority", lambda: on(node, "repair", "--dry-run").code == 0)
+        cluster.lead(1)
+        assert repair(node)["source"] == 1
