@@ -272,15 +272,15 @@ class SnapshotStore:
         """Register a complete file, and prune old ones."""
         self._files[file.id] = file
         self._parts.discard(file.id)
-        self.prune()
+        self.prune(added=file)  # That of a repair may be older than the node's own.
 
-    def prune(self) -> None:
-        """Delete all but the newest ``keep`` snapshots and the pinned ones."""
+    def prune(self, added: SnapshotFile | None = None) -> None:
+        """Delete all but the newest ``keep`` snapshots, the pinned ones and the ``added`` one."""
         files = self.list()
         # Received files may be newer, and must not displace the one that is to be kept as a backup.
         own = next(filter(self.is_own, files), None)
         for file in files[max(self.keep, 1) :]:
-            if file.id not in self.pinned and file is not own:
+            if file.id not in self.pinned and file is not own and file is not added:
                 hit("snapshot.prune")
                 self.remove(file)
 

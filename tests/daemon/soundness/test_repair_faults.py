@@ -140,3 +140,18 @@ def test_another_member_sends_the_state_if_the_source_is_low_on_space():
         wait_for("a majority", lambda: on(node, "repair", "--dry-run").code == 0)
         cluster.lead(1)
         assert repair(node)["source"] == 1
+
+
+def test_a_backup_during_the_transfer_does_not_displace_the_received_file(short_dir):
+    options = ("--snapshot-keep", "1", "--snapshot-rate", "128KiB")
+    with ThreadPoolExecutor() as pool, Incident(3, *options) as cluster:
+        node = start_outvoted(cluster)
+        cluster.put("large", os.urandom(200_000))
+        cluster.catch_up()
+        with node.client(DEADLINE) as client:
+            running = pool.submit(client.repair)
+            wait_for("the transfer", lambda: any((node.data_dir / "snapshots").glob("*.part")))
+            cluster.put("later")
+            cluster.catch_up()
+            raftctl("snapshot", "save", "--force", short_dir / "backup", node=node)
+            assert running.result(DEADLINE).node == 3
