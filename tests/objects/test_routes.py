@@ -47,16 +47,27 @@ def fresh(one, code):
     return run_read(one.machine.state, "read", [code], {})
 
 
-def test_a_change_of_a_captured_value_is_undone_however_the_call_ends(holding):
+def test_a_callback_of_one_member_may_change_the_list_that_init_got(holding):
     items = []
-    one = holding(items=items, _add=Helper(items).add)
-    with pytest.raises(TypeError, match=r"Root\._add changes .* use self\.items"):
-        one.call("run", "self._add()")
-    with pytest.raises(ZeroDivisionError):
-        one.call("run", "self._add() or 1 / 0")
-    with pytest.raises(TypeError, match="not the stored one"):
-        Root(items=items, _add=Helper(items).add).run("self._add()")
-    assert items == []
+    one, other = holding(items=items, _add=Helper(items).add), holding(items=[], _add=None)
+    with _warnings() as warnings:
+        for each in (one, other) * 2:
+            each.call("run", "self.items.append(2), self._add and self._add()")
+    assert [items, one.root.items, other.root.items] == [[1, 1], [2, 2], [2, 2]]
+    assert ["Root._add" in each and "use self.items" in each for each in warnings] == [True]
+
+
+def test_a_thread_may_change_a_captured_value_during_a_call(holding):
+    items = []
+
+    def notify():
+        thread = threading.Thread(target=items.append, args=[1])
+        thread.start()
+        thread.join()
+
+    one = holding(items=items, _notify=notify)
+    one.call("run", "self.items.append(2), self._notify()")
+    assert [items, one.root.items] == [[1], [2]]
 
 
 @pytest.mark.parametrize(("version", "name"), [(3, "_add"), (4, "_own")])
@@ -74,7 +85,7 @@ def test_the_program_may_change_a_captured_value_between_calls(holding):
         items.append(1)
 
 
-def test_a_captured_instance_with_its_state_in_c_is_restored(holding):
+def test_a_captured_instance_with_its_state_in_c_is_compared(holding):
     def decode(state):
         made = random.Random()
         made.setstate(state)
@@ -83,9 +94,9 @@ def test_a_captured_instance_with_its_state_in_c_is_restored(holding):
     raftd.storable(random.Random, encode=random.Random.getstate, decode=decode)
     dice = random.Random(1)
     one = holding(dice=dice, _seed=dice.seed)
-    for _ in range(2):
-        with pytest.raises(TypeError, match="not the stored one"):
-            one.call("run", "self._seed(2)")
+    with _warnings() as warnings:
+        one.call("run", "self._seed(2)")
+    assert "not the stored one" in warnings[0]
 
 
 def test_initial_values_that_nothing_holds_are_not_kept(member):

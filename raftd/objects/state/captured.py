@@ -1,18 +1,17 @@
-"""Refuses a call that changes a value which ``__init__`` made, and which rows have replaced.
+"""Warns of a call that changes a value which ``__init__`` made, and which rows have replaced.
 
 A callback or a helper may still hold such an original. Once a call gets something that is shared
-with the process, all originals that this leads to are compared at the end of the call.
+with the process, all originals that this leads to are compared at the end of the call. The result
+of the call never depends on that: the change may be that of a thread or callback of one member.
 """
 
-import copy
 import gc
+import logging
 import sys
 import weakref
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
-from functools import lru_cache, partial
-from types import FrameType, FunctionType, ModuleType, WrapperDescriptorType
+from collections.abc import Iterable
+from functools import lru_cache
+from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final
 
 from raftd.objects.format import classes
@@ -24,6 +23,8 @@ from raftd.objects.state.state import State
 
 _HOLDERS_MAX: Final = 1024
 """Number of shared objects for which the search for originals is remembered."""
+
+_log = logging.getLogger("raftd")
 
 
 def note_replaced(state: State, path: str, value: Any) -> None:
@@ -79,31 +80,29 @@ class Originals:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._saved: dict[int, tuple[str, Any, list[Callable[[], object]]]] = {}
+        self._saved: dict[int, tuple[str, str, Any, Any]] = {}
 
     def watch(self, where: str, holder: Any) -> None:
         """Save those that ``holder``, a part of the attribute ``where``, leads to."""
         for key in _held_by(self._state, holder):
             if key not in self._saved:
-                value = self._state.replaced[key][1]
-                parts = private.mutable_parts(value).values()
-                steps = [step for part in parts for step in _undoing(part)]
-                self._saved[key] = where, _contents(value), steps
+                path, value = self._state.replaced[key]
+                self._saved[key] = where, path, value, _contents(value)
 
-    def undo(self) -> str:
-        """Take back all changes; return the reason to refuse the call, if there were any."""
-        reason = ""
-        for key, (where, before, steps) in reversed(self._saved.items()):
-            path, value = self._state.replaced[key]
-            if _contents(value) != before:
-                for step in steps:
-                    with suppress(Exception):  # A class may forbid it.
-                        step()
-                reason = (
-                    f"{where} changes the value that __init__ gave to {path}, which is not the"
-                    f" stored one; let it use self.{path} instead, or give it a copy"
-                )
-        return reason
+    def warn_of_changes(self) -> None:
+        """Name each attribute whose original has changed, and stop watching it."""
+        state, saved = self._state, self._saved.values()
+        changed = {path: where for where, path, value, was in saved if _contents(value) != was}
+        for path, where in changed.items():
+            state.replaced = {key: each for key, each in state.replaced.items() if each[0] != path}
+            state.holders.clear()
+            _log.warning(
+                "the value that __init__ gave to %s has changed in a call that uses %s, but it is"
+                " not the stored one; to store such changes use self.%s, otherwise assign a copy",
+                path,
+                where,
+                path,
+            )
 
 
 def _contents(value: Any) -> Any:
@@ -115,28 +114,3 @@ def _contents(value: Any) -> Any:
             raise
         except Exception:  # A change has made its hook fail.
             return None
-
-
-def _undoing(part: Any) -> Iterator[Callable[[], object]]:
-    """Yield steps that give one object its present contents again, in place.
-
-    A member that has restarted must find the same change in the next call as one that has not.
-    """
-    kind: Any = type(part)
-    if isinstance(part, (list, deque)):
-        yield from (part.clear, partial(part.extend, list(part)))
-    elif isinstance(part, dict):
-        yield from (part.clear, partial(part.update, dict(part)))
-    elif isinstance(part, set):
-        yield from (part.clear, partial(part.update, list(part)))
-    else:  # Its contents may be in C, as those of an array or a `random.Random`.
-        with suppress(Exception):
-            if isinstance(getattr(kind, "__setitem__", None), WrapperDescriptorType):
-                yield partial(part.__setitem__, slice(None), copy.copy(part))
-            else:
-                yield partial(part.__setstate__, part.__reduce_ex__(4)[2])
-    for slot in private.slots_of(kind):
-        try:
-            yield partial(slot.__set__, part, slot.__get__(part))
-        except AttributeError:
-            yield partial(slot.__delete__, part)

@@ -7,7 +7,7 @@ from threading import get_ident
 from typing import Any, Final
 
 from raftd.objects.format.calls import Command, MethodSpec, join
-from raftd.objects.format.codec import Unstorable, decode, encode_result
+from raftd.objects.format.codec import decode, encode_result
 from raftd.objects.format.features import applying, using
 from raftd.objects.format.listing import Listing, Part
 from raftd.objects.format.placeholders import hand_over
@@ -176,12 +176,11 @@ def _run(transaction: ObjectTransaction, command: Command) -> bytes:
         applying.version, applying.transaction = outer, outer_transaction
         decimal.setcontext(outer_context)
         transaction.release()
-        refusal = transaction.originals and transaction.originals.undo()
+        if transaction.originals:
+            transaction.originals.warn_of_changes()
         if applying.lacking and not outer:
             lacking, applying.lacking = applying.lacking, ""
             raise CannotApply(lacking)
-    if refusal:
-        raise Unstorable(refusal)
     return encoded
 
 

@@ -198,6 +198,7 @@ def _in_a_call(route, change):
     node.start(node.program, node.checkpoint())
     name = change.split(".")[1].split()[0].split("[")[0]
     is_told = name not in ("_stored", name.lstrip("_")) and any(name in each for each in warnings)
+    is_told |= route in _CAPTURED.values() and "not the stored one" in str(warnings)
     if node.root.peek() == before and not is_told:
         raise Wrong("an acknowledged change is gone after a restart")
 

@@ -1,7 +1,9 @@
 """Each kind of value, by each route: captured, changed by a read, or without its class."""
 
+import logging
 from contextlib import suppress
 from itertools import product
+from unittest.mock import patch
 
 from raftd.objects.state.runner import run_read
 from tests.objects.changes.cluster import Cluster, Program, Wrong
@@ -133,15 +135,16 @@ def _source(init, act, shown="", change="pass", more=""):
 
 
 def _captured(value, store, captor):
-    """The change is stored, or is refused alike by members that have restarted or not."""
+    """The change is stored or refused alike by all members, or a warning says that it is not."""
     init = f"x = {value[0]}; self.it = {store}; self._it = {captor[0]}"
     cluster = Cluster(_source(init, captor[1], "self.it", value[1]))
     node = cluster.nodes[0]
     before = cluster.call(node, "look")
     for _ in range(2):
-        with suppress(TypeError):
+        with suppress(TypeError), patch.object(logging.getLogger("raftd"), "warning") as warning:
             cluster.call(node, "run")
-            if cluster.call(node, "look") == before:
+            is_told = "not the stored one" in str(warning.call_args_list)
+            if cluster.call(node, "look") == before and not is_told:
                 raise Wrong("an acknowledged change is not stored")
         node.start(node.program, node.checkpoint())
 
