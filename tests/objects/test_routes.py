@@ -142,10 +142,29 @@ def test_a_key_is_found_by_identity_after_a_read_has_changed_its_dict(holding):
     assert fresh(one, "self._table[KEY]") == []
 
 
-def test_warnings_name_an_object_that_a_read_changes_or_pays_for(holding):
-    one = holding(_stats=Helper([]), _index=Helper(list(range(600))), _own=Helper([]))
+@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize("route", ["self._stats", "self._all['a'][0]"])
+def test_reads_share_an_object_of_an_undeclared_class(holding, version, route):
+    stats = Helper([])
+    one = holding(version, _stats=stats, _all={"a": [stats]})
+    for count in (1, 2, 3):
+        assert fresh(one, f"{route}.add() or len({route}.held)") == count
+    one.call("run", f"bool({route})")
+    assert one.root.read(route) is stats
+
+
+def test_reads_advance_a_random_generator(holding):
+    one = holding(_dice=random.Random(1))
+    assert len({fresh(one, "self._dice.random()") for _ in range(5)}) == 5
+
+
+def test_a_warning_names_a_declared_object_that_a_read_pays_for(holding):
+    class Index(Helper):
+        pass
+
+    raftd.storable(Index, encode=lambda index: index.held, decode=Index)
+    one = holding(_index=Index(list(range(600))), _other=Helper(list(range(600))))
     with _warnings() as warnings:
         for _ in range(2):
-            fresh(one, "self._stats.add(), self._index.held[0], self._own.add()")
-    assert ["_index" in warnings[0], "_stats" in warnings[1], len(warnings)] == [True, True, 2]
-    assert one.root._own.held == [1, 1]
+            fresh(one, "self._index.held[0], self._other.held[0]")
+    assert ["_index" in each for each in warnings] == [True]

@@ -8,12 +8,10 @@ private attribute is hidden from calls and linearizable reads.
 
 import logging
 import threading
-from collections import deque
 from collections.abc import Callable
 from functools import lru_cache, partial, wraps
 from typing import Any, Final
 
-from raftd.objects.format import classes
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.format.features import applying
@@ -98,8 +96,6 @@ class Watch:
             elif self._setter:
                 changed.add(key)
                 _warn_of_setter(_where(state, key[0], self._setter), key[1])
-            elif key in changed and _has_undeclared(before):
-                _warn_of_read(_where(state, *key))
         for key in changed.intersection(self._groups):
             for (holder, alias), saved in self._groups[key].items():
                 holder.untraced[alias] = (saved.copy,)
@@ -185,11 +181,6 @@ def _of_class(instance: Stateful, name: str) -> Any:
     if not found or name in layout(kind).slots:
         raise AttributeError(name)
     return found[0].__get__(instance, kind) if hasattr(type(found[0]), "__get__") else found[0]
-
-
-def _has_undeclared(value: Any) -> bool:
-    kinds = set(map(type, private.mutable_parts(value).values())) - classes.BY_TYPE.keys()
-    return not all(issubclass(kind, (dict, list, tuple, set, deque, bytearray)) for kind in kinds)
 
 
 def _serves_process(before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
@@ -353,15 +344,6 @@ def _warn_of_cost(where: str) -> None:
     _log.warning(
         "each read-only method that uses %s compares a large object in it, to notice a change; if"
         " no replicated method changes it, name it in local= of the class",
-        where,
-    )
-
-
-@lru_cache(1024)
-def _warn_of_read(where: str) -> None:
-    _log.warning(
-        "a read-only method has changed an object in %s, which replicated methods and linearizable"
-        " reads will not see; if it belongs to this process, name it in local= of the class",
         where,
     )
 

@@ -174,6 +174,12 @@ def is_data(kind: Any) -> bool:
     return not (kind in _PLAIN or kind in _IMMUTABLE or kind is object)
 
 
+def is_watched(kind: Any) -> bool:
+    """Return whether the changes that a read makes in an instance are hidden from calls."""
+    is_container = issubclass(kind, (dict, list, tuple, set, deque, bytearray))
+    return (is_container or kind in classes.BY_TYPE) and is_data(kind)
+
+
 def mutable_parts(value: Any) -> dict[int, Any]:
     """Return the parts of a value that can be changed in place, by their ids; outer ones first."""
     kinds: Any = ((key, part, type(part)) for key, part in reachable(value, _inner_values).items())
@@ -472,7 +478,7 @@ class Fingerprint:
 class _Saver(_Copier):
     def __init__(self, instead: Mapping[int, Any]) -> None:
         super().__init__("", lambda instance: instance, False)
-        self.has_objects = False
+        self.has_objects = self._is_in_declared = False
         self._instead = instead
 
     def copy(self, value: Any) -> Any:
@@ -485,13 +491,20 @@ class _Saver(_Copier):
         return method
 
     def _object(self, value: Any) -> Any:
+        outer = self._is_in_declared
+        if not (outer or is_watched(type(value))):
+            return value
         is_container = type(value) in (defaultdict, OrderedDict, Counter, deque)
         self.has_objects |= not is_container
-        return super()._object(value)
+        self._is_in_declared = outer or type(value) in classes.BY_TYPE  # Hooks may store any part.
+        try:
+            return super()._object(value)
+        finally:
+            self._is_in_declared = outer
 
 
 def save(value: Any, instead: Mapping[int, Any] | None = None) -> tuple[Any, bool]:
-    """Return a copy of all that a method would get a copy of, and whether it has any instances.
+    """Return a copy of the containers and declared classes, and whether it has any instances.
 
     Args:
         instead: Values to copy in the place of some parts, by the ids of those.

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, ItemsView, Iterator, ValuesVie
 from contextlib import suppress
 from typing import Any, Final
 
-from raftd.objects.state.private import Fingerprint, is_data, mutable_parts, save
+from raftd.objects.state.private import Fingerprint, is_watched, mutable_parts, save
 
 LARGE_ITEMS: Final = 500
 """A container with more items than this, those of the containers in it included, has a stand-in."""
@@ -176,8 +176,7 @@ class Visit:
 
 
 def can_change(value: Any) -> bool:
-    kind: Any = type(value)
-    return kind is not frozenset and is_data(kind)
+    return is_watched(type(value))
 
 
 def is_large(value: Any) -> bool:

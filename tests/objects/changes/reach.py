@@ -272,7 +272,7 @@ def _compare(small, large):
 
 
 _PRIVATE = """
-import collections, raftd
+import collections, raftd, types
 
 class Root(raftd.Replicated):
     def __init__(self):
@@ -281,6 +281,7 @@ class Root(raftd.Replicated):
         self._index = collections.defaultdict(list, {{n: [n] for n in range(size)}})
         self._rows, self._names = [[n] for n in range(size)], set(range(size))
         self._nested = {{"counts": collections.Counter(range(size))}}
+        self._helper = types.SimpleNamespace(rows=[[n] for n in range(size)])
         self._pairs = tuple((n, n) for n in range(size))
         self.table = {{str(n): [n] for n in range(size)}}
 
@@ -296,6 +297,7 @@ _TOUCHES = (
     "self._rows[-1], self._rows[:3]",
     "5 in self._names",
     "self._pairs[5]",
+    "self._helper.rows[5]",
     "self._nested['counts'][5]",
     "self._index['missing']",
     "self._table['5'].append(1)",

@@ -72,11 +72,8 @@ _STORABLE = (
     ("collections.deque([0])", "x[0] = 1"),
 )
 _UNDECLARED = (
-    ("Plain(0)", "x.held += 1"),
-    ("Slots([])", "x.held.append(1)"),
-    ("(Plain(Plain({})),)", "x[0].held.held['a'] = 1"),
-    ("{n: Plain(n) for n in range(600)}", "x[5].held += 1"),
-    ("types.SimpleNamespace()", "x.a = 1"),
+    ("Box(Plain(0))", "x.held.held += 1"),
+    ("[Box(Slots([]))]", "x[0].held.held.append(1)"),
 )
 _STORES = ("x", "[x]", "raftd.ReplicatedDict({'a': x})")
 # What holds a value, and how a method makes it change that.
@@ -105,7 +102,7 @@ _FETCHES = (
 _SHARERS = (
     ("pass", "0"),
     ("self._other = x", "self._other"),
-    ("self._other = Plain([x])", "vars(self).get('_other') or self._other"),
+    ("self._other = Box([x])", "vars(self).get('_other') or self._other"),
     ("self.part = Part(x)", "self.part._held"),
 )
 _WAYS = {
