@@ -17,6 +17,7 @@ from raftd.objects.format.codec import (
     Need,
     complete,
     decode_given,
+    is_tagged,
     is_typed,
     without_defaults,
     without_notes,
@@ -82,6 +83,9 @@ def store_rows(
             context.delete(stored_key)
         else:
             put(stored_key, row)
+            if not is_tagged(row):
+                checksum = crc32(row, checksum)
+                continue
             checksum = crc32(without_defaults(row), checksum)
             if EXACT_NOTE in row and applying.features.records_schemas:
                 store_samples(context, row)

@@ -301,7 +301,7 @@ def parse(data: bytes) -> Any:
 
 def is_tagged(data: bytes) -> bool:
     """Return whether `decode` may differ from a plain JSON parser on ``data``."""
-    return _TAG_BYTES in data
+    return data.find(_TAG_BYTES) >= 0  # `in` first tries it as an integer, which costs more.
 
 
 def is_storable(value: Any) -> bool:
