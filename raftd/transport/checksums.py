@@ -6,7 +6,8 @@ releases. A sealed hello offers checksums, and a sealed reply accepts them.
 
 After a damaged frame the receiver cannot trust any boundary. It names the frame's offset and a
 random marker, and skips all bytes up to that marker. The sender writes the marker, and then the
-frames from that offset on again, so their order is kept. Raft repeats its own messages.
+frames from that offset on again, so their order is kept. Raft repeats its own messages. Later
+offsets count from the marker's end, because the damage may have dropped or added bytes.
 """
 
 import os
@@ -126,7 +127,7 @@ class SealedDecoder:
         skipped, found, rest = (self._skipped + data).partition(self.marker)
         self._skipped = skipped[-_MARKER_BYTES:]
         if found:
-            self.marker = b""
+            self.marker, self._position = b"", len(rest)
         return rest
 
 
@@ -138,6 +139,7 @@ class SentFrames:
         self._newer: list[tuple[int, bytes]] = []
         self._newer_bytes = 0
         self._forgotten = -1  # The offset of the last frame that is no longer kept.
+        self.origin = 0  # Where the receiver's offsets begin: at the end of the last marker.
 
     def keep(self, offset: int, frame: bytes) -> None:
         """Keep a frame that is written at ``offset``."""
@@ -153,7 +155,8 @@ class SentFrames:
         self._older, self._newer, self._newer_bytes = self._newer, [], 0
 
     def take_from(self, offset: int) -> list[bytes] | None:
-        """Remove and return the frames from ``offset`` on; None if some are no longer kept."""
+        """Remove and return the frames from the receiver's ``offset`` on; None if some are gone."""
+        offset += self.origin
         if offset <= self._forgotten:
             return None
         kept, self._older, self._newer, self._newer_bytes = self._older + self._newer, [], [], 0

@@ -239,6 +239,8 @@ class Link:
     def _send_again(self, dialer: Dialer, offset: int, marker: bytes) -> None:
         """Continue after a damaged frame; dial again if what was lost is no longer kept."""
         frames = self._sent.take_from(offset) if dialer is self._dialer else None
+        if frames is not None:
+            self._sent.origin = dialer.flow.written + len(marker)
         if not (
             frames is not None
             and self.write((marker,))

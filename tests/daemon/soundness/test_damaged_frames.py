@@ -36,6 +36,24 @@ def test_a_forwarded_write_that_is_damaged_is_counted_and_sent_again():
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("size", [0, 2000])
+def test_dropped_or_added_bytes_neither_repeat_nor_lose_a_later_write(size):
+    with ProxiedCluster(3, *OPTIONS) as cluster:
+        cluster.start()
+        link = cluster.follower(), cluster.leader()
+        with cluster[link[0]].client(DEADLINE) as client:
+            client.retries = False
+            cluster.links.replace_once(link, b"z" * 300, b"z" * size)
+            client.kv.put("first", "z" * 300)
+            for _ in range(3):
+                client.kv.put("account", "")
+            cluster.links.replace_once(link, b"balance=1", b"balance=9")
+            client.kv.put("account", "balance=1")
+            assert client.kv.get("account").version == 4
+        assert damaged(cluster[link[1]]) == 2
+
+
+@pytest.mark.long
 def test_writes_and_a_snapshot_pass_noisy_links_unchanged():
     with ProxiedCluster(3, *OPTIONS) as cluster:
         cluster.start()

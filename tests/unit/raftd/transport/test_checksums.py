@@ -46,13 +46,13 @@ def test_every_flipped_bit_is_found_and_all_frames_arrive_once_and_in_order(step
 def test_offsets_stay_right_after_earlier_damage():
     damage = []
     decoder = SealedDecoder(PEER_FRAME_BYTES_MAX, BEFORE, lambda *found: damage.append(found))
-    written, marker = BEFORE, b""
+    before, marker = BEFORE, b""
     for step in (1000, 3, 1):
         data = b"skipped" * bool(marker) + marker + FRAMES[0]
         assert len(fed(decoder, data + flipped(FRAMES[2], 300), step)) == 1
         offset, marker = damage.pop()
-        assert offset == written + len(data)
-        written += len(data) + len(FRAMES[2])
+        assert offset == before + len(FRAMES[0])
+        before = 0
 
 
 @pytest.mark.parametrize(("count", "size"), [(1, 10), (1, 100_000), (5, 10), (5, MIB)])
