@@ -3,6 +3,7 @@
 import asyncio
 import os
 import random
+import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -177,6 +178,8 @@ class SharedNode(ClientMethods):
     def close(self) -> None:
         """Leave the node to the other processes. The objects work while one of them runs it."""
         self._node._check_may_stop()
+        if self._standby is threading.current_thread():  # In a log handler or a finalizer.
+            raise RuntimeError("a node cannot be closed from its own thread")
         with self._lifecycle_lock:
             self._stop()
             self._objects._expects_node = False

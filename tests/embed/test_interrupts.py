@@ -247,6 +247,28 @@ asyncio.run(main())
 assert not node.is_host
 """
 
+CLOSING_IN_THE_STANDBY = """
+import logging, os, socket
+from raftd.storage.data_dir import DirectoryLock
+
+refused = threading.Event()
+
+class Closing(logging.Handler):
+    def emit(self, record):
+        try:
+            node.close()
+        except RuntimeError:
+            refused.set()
+
+logging.getLogger("raftd").addHandler(Closing(logging.ERROR))
+node._directory.mkdir()
+other_host = DirectoryLock(node._directory)
+with node, socket.create_server(("127.0.0.1", int(sys.argv[1].split(":")[1]))):
+    other_host.release()
+    if not refused.wait(20):
+        os._exit(1)
+"""
+
 READS = """
 import signal
 
@@ -344,3 +366,7 @@ def test_a_child_forked_during_the_start_does_not_have_the_shared_node(short_dir
 
 def test_a_cancelled_async_with_leaves_no_shared_node_running(short_dir):
     run(SHARED + PAUSED_START + CANCELLED_START, short_dir)
+
+
+def test_the_standby_thread_does_not_wait_for_its_own_end(short_dir):
+    run(SHARED + CLOSING_IN_THE_STANDBY, short_dir)
