@@ -102,6 +102,7 @@ class SharedNode(ClientMethods):
         self._objects._expects_node = False
         self.client = self._objects.admin
         self._log = new_log(node=id)
+        self._blocks_begun = 0  # Of `async with`.
         self._forked()
 
     def _forked(self) -> None:
@@ -127,6 +128,7 @@ class SharedNode(ClientMethods):
                     self.start()
 
         host.notice_fork()
+        self._blocks_begun += 1
         try:
             await asyncio.to_thread(start)
         except asyncio.CancelledError:
@@ -136,8 +138,17 @@ class SharedNode(ClientMethods):
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        blocks_begun = self._blocks_begun
+
+        def close() -> None:
+            with self._lifecycle_lock:
+                # After a cancellation nobody waits for this, and the next block may have the node.
+                if self._blocks_begun == blocks_begun:
+                    self.close()
+
+        host.notice_fork()
         # A cancellation would drop the call if it still waits for a thread.
-        await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, self.close))
+        await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, close))
 
     def start(self) -> None:
         """Run the node if no other process does; else be ready to take over. May be called again.

@@ -269,6 +269,33 @@ with node, socket.create_server(("127.0.0.1", int(sys.argv[1].split(":")[1]))):
         os._exit(1)
 """
 
+ENTERED_AGAIN = """
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+class LateSecond(ThreadPoolExecutor):
+    jobs, resumed = [], threading.Event()
+
+    def submit(self, job):
+        is_late = len(self.jobs) == 1
+        self.jobs.append(super().submit(lambda: (is_late and self.resumed.wait(), job())))
+        return self.jobs[-1]
+
+async def main():
+    asyncio.get_running_loop().set_default_executor(threads := LateSecond())
+    entering = asyncio.create_task(node.__aenter__())
+    await asyncio.sleep(0)
+    while entering.cancel():
+        await asyncio.sleep(0)
+    async with node:
+        threads.resumed.set()
+        threads.jobs[1].result()
+        assert node.is_host
+    assert not node.is_host
+
+asyncio.run(main())
+"""
+
 READS = """
 import signal
 
@@ -370,3 +397,7 @@ def test_a_cancelled_async_with_leaves_no_shared_node_running(short_dir):
 
 def test_the_standby_thread_does_not_wait_for_its_own_end(short_dir):
     run(SHARED + CLOSING_IN_THE_STANDBY, short_dir)
+
+
+def test_a_cancelled_async_with_does_not_close_the_node_of_the_next(short_dir):
+    run(SHARED + ENTERED_AGAIN, short_dir)
