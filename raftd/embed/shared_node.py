@@ -193,7 +193,6 @@ class SharedNode(ClientMethods):
             raise RuntimeError("a node cannot be closed from its own thread")
         with self._lifecycle_lock:
             self._stop()
-            self._objects._expects_node = False
             self._objects.disconnect()
             host.after_fork.pop(self, None)
 
@@ -205,6 +204,7 @@ class SharedNode(ClientMethods):
             standby.wait(_POLL_SECONDS)
         self._hosting = False
         self._node.close()
+        self._objects._expects_node = False
         host.at_exit.pop(self, None)
         self._standby = None
 

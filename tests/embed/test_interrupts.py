@@ -296,6 +296,29 @@ async def main():
 asyncio.run(main())
 """
 
+OWN_VALUE_AFTER_A_FAILED_START = """
+import socket
+
+class Shop(raftd.Replicated):
+    def __init__(self):
+        self._label = "mine"
+
+    @raftd.replicated
+    def rename(self, label):
+        self._label = label
+
+shop = Shop()
+node = raftd.SharedNode(1, {1: sys.argv[1]}, objects={"shop": shop}, call_timeout=1, **options)
+assert shop._label == "mine"
+with socket.create_server(("127.0.0.1", int(sys.argv[1].split(":")[1]))):
+    try:
+        node.start()
+    except OSError:
+        pass
+assert not node.is_host
+assert shop._label == "mine"
+"""
+
 READS = """
 import signal
 
@@ -401,3 +424,7 @@ def test_the_standby_thread_does_not_wait_for_its_own_end(short_dir):
 
 def test_a_cancelled_async_with_does_not_close_the_node_of_the_next(short_dir):
     run(SHARED + ENTERED_AGAIN, short_dir)
+
+
+def test_objects_expect_no_node_after_a_failed_start(short_dir):
+    run(OWN_VALUE_AFTER_A_FAILED_START, short_dir)
