@@ -30,8 +30,18 @@ def _place(manager: object, frame: FrameType) -> tuple[object, ...]:
 
 
 class _WatchedExit:
+    """It passes for its function, because ``mock.patch`` inspects the entry in the class."""
+
     def __init__(self, method: Callable[..., Any]) -> None:
         self._method = method
+
+    def __getattribute__(self, name: str) -> Any:
+        if name in ("_method", "__get__"):
+            return object.__getattribute__(self, name)
+        return getattr(self._method, name)
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        return self._method(*args, **kwargs)
 
     def __get__(self, manager: object, owner: object = None) -> Callable[..., Any]:
         if manager is None:
