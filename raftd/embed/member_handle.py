@@ -146,7 +146,10 @@ class MemberHandle:
         message = f"node {self.node_id} does not run in this process"
         # In a child of the node's process it never will.
         retryable = self._pid in (0, os.getpid())
-        return AdminError(Code.SHUTTING_DOWN, message, hint=hint, retryable=retryable)
+        details = {"reason": "closed"} if self.closed else {}
+        return AdminError(
+            Code.SHUTTING_DOWN, message, hint=hint, retryable=retryable, details=details
+        )
 
     # --- from other threads -------------------------------------------------------------------
 

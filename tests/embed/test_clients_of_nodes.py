@@ -58,3 +58,13 @@ def test_a_newcomer_that_adds_itself_is_told_to_ask_a_member(start, short_dir):
         newcomer.ready(timeout=60)
         assert newcomer.client.member_demote(2, timeout=60).after.learners == [2]
     port.release()
+
+
+@pytest.mark.timeout(30)
+def test_a_lock_does_not_wait_for_ever_at_a_closed_node(start):
+    node = start().node(1)
+    node.kv.put("k", "v")
+    node.close()
+    node.client.timeout = 0.2
+    with pytest.raises(raftd.AdminError, match="SHUTTING_DOWN"):
+        node.lock("job").acquire()

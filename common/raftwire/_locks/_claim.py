@@ -108,6 +108,8 @@ class Claim(Tenure):
                 reached = reached or self._grant is not None or not _is_unreachable(error)
                 if not (reached and _is_transient(error)):
                     raise
+                if timeout is None and _is_closed(error):
+                    raise
                 unknown = not self.token and (unknown or error.outcome is Outcome.UNKNOWN)
                 if (left := self._time_left()) > 0:
                     yield Pause(min(RETRY_S, left))
@@ -304,6 +306,11 @@ def _changes(key: bytes, after: int, left: Callable[[], float]) -> Poll:
 
 def _is_unreachable(error: AdminError) -> bool:
     return "socket" in error.details or "sockets" in error.details
+
+
+def _is_closed(error: AdminError) -> bool:
+    """Return whether the program has closed its own node, which no supervisor restarts."""
+    return error.code == Code.SHUTTING_DOWN and error.details.get("reason") == "closed"
 
 
 def _is_transient(error: AdminError) -> bool:
