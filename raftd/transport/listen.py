@@ -53,11 +53,10 @@ def serve(
 async def _accept(
     listener: socket.socket, accepted: Accepted, failed: Callable[[OSError], None]
 ) -> None:
-    loop = asyncio.get_running_loop()
     with listener:
         for number in itertools.count(1):
             try:
-                sock, peer = await loop.sock_accept(listener)
+                sock, peer = await _next_connection(listener)
             except OSError as error:
                 failed(error)
                 await asyncio.sleep(_ACCEPT_RETRY if error.errno in _EXHAUSTED else 0)
@@ -66,6 +65,24 @@ async def _accept(
             pause = accepted(sock, peer) or in_reserve * _RESERVE_PAUSE
             if pause or not number % _BATCH:
                 await asyncio.sleep(pause)
+
+
+async def _next_connection(listener: socket.socket) -> tuple[socket.socket, Any]:
+    """Not ``sock_accept``, which may accept after its cancellation, and then logs a traceback."""
+    loop = asyncio.get_running_loop()
+    while True:
+        try:
+            sock, peer = listener.accept()
+        except BlockingIOError:
+            readable = asyncio.Event()
+        else:
+            sock.setblocking(False)
+            return sock, peer
+        loop.add_reader(descriptor := listener.fileno(), readable.set)
+        try:
+            await readable.wait()
+        finally:
+            loop.remove_reader(descriptor)
 
 
 async def _listeners(host: str, port: int) -> list[socket.socket]:
