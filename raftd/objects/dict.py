@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import TypeVar
 
+    from raftd.objects.calling.methods import BoundMethod
     from raftd.objects.calling.result_types import OtherResult
 
     V = TypeVar("V", default=Any)
@@ -152,6 +153,9 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
         @property
         def pop(self) -> _Pop[V]: ...
 
+        # For `dict(d)`, pyright does not look through a descriptor.
+        keys: BoundMethod[[], list[str]]  # type: ignore[assignment]
+
     else:
 
         @Marker(frees_space=True)
@@ -164,10 +168,10 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
             """Return the value of ``key``, or ``default``."""
             return self.items.get(_key(key), default)
 
-    @listing("keys")
-    def keys(self) -> list[str]:  # type: ignore[override]
-        """Return all keys."""
-        return as_list(self.items, "keys")
+        @listing("keys")
+        def keys(self) -> list[str]:
+            """Return all keys."""
+            return as_list(self.items, "keys")
 
     @listing("values")
     def values(self) -> list[V]:  # type: ignore[override]
@@ -205,10 +209,10 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
         return isinstance(key, str | int | float | None) and self._has(_key(key))
 
     def __iter__(self) -> Iterator[str]:
-        return iterate(self, "keys", ReplicatedDict.keys)
+        return iterate(self, "keys", ReplicatedDict.keys)  # type: ignore[arg-type]
 
     def __reversed__(self) -> Iterator[str]:
-        return reversed(ReplicatedDict.keys(self))
+        return reversed(ReplicatedDict.keys(self))  # type: ignore[call-arg]
 
     def __len__(self) -> int:
         return ReplicatedDict.size(self)

@@ -90,6 +90,7 @@ async def collections(
     count += await stock.pop.aio("a", 0) + await stock.pop("a", 0) + stock.pop("a", 0)
     count += await stock.get.options(timeout=1).aio("a", default=0) + (stock.get("a") or 0)
     count += sum(stock.values()) + stock.setdefault("a", 1) + stock.popitem()[1] + len(tags)
+    count += dict(stock)["a"] + {**stock}["a"] + len(await stock.keys.aio())
     either: int | str = stock.get("a", "none")
     count = stock.get("a")  # assignment
     count = stock.get("a", "none")  # arg-type
