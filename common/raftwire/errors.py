@@ -462,6 +462,13 @@ def facts_of(code: str) -> CodeFacts:
     return _refused(code, _FAILED)[1] if known is None else known.facts
 
 
+_DOUBT_TAG: Final = " [may be applied]"
+"""Celery rebuilds an error from its ``args`` alone, and programs expect those to be a pair.
+
+The tag restores only an unknown outcome, because a message can end with a user's text.
+"""
+
+
 class AdminError(WireError):
     """A request failed: a node answered with an error, or did not answer.
 
@@ -489,11 +496,15 @@ class AdminError(WireError):
         super().__init__(code, message)  # Both, so that it can be pickled.
         self.code = as_code(code)
         facts = facts_of(self.code)
+        if outcome is None and str(message).endswith(_DOUBT_TAG):
+            message, outcome = message.removesuffix(_DOUBT_TAG), Outcome.UNKNOWN
         self.message = message
         self.hint = facts.hint if hint is None else hint
         if self.hint:
             self.add_note(self.hint)  # Shown below a traceback.
         self.outcome = facts.outcome if outcome is None else Outcome(outcome)
+        if self.outcome not in (facts.outcome, Outcome.NOT_APPLIED):
+            self.args = code, f"{message}{_DOUBT_TAG}"
         self.retryable = facts.retryable if retryable is None else retryable
         self.retry_after_ms = facts.retry_after_ms if retry_after_ms is None else retry_after_ms
         self.details = {name: str(value) for name, value in (details or {}).items()}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import pickle
 import traceback
 
@@ -94,3 +95,12 @@ def test_an_error_prints_code_and_message() -> None:
     assert str(error) == "TOO_LARGE: 2 MiB"
     assert repr(error) == "AdminError('TOO_LARGE', '2 MiB', outcome='not_applied')"
     assert error.hint in "".join(traceback.format_exception(error))
+
+
+@pytest.mark.parametrize("outcome", list(Outcome))
+def test_an_error_that_celery_rebuilds_from_its_args_denies_no_write(outcome: Outcome) -> None:
+    error = AdminError(Code.SHUTTING_DOWN, "stopped", outcome=outcome)
+    code, message = json.loads(json.dumps(error.args))
+    rebuilt = AdminError(code, message)
+    expected = outcome if outcome is Outcome.NOT_APPLIED else Outcome.UNKNOWN
+    assert (rebuilt.outcome, rebuilt.message) == (expected, "stopped")
