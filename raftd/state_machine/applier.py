@@ -131,8 +131,8 @@ class Applier(ReplicatedState):
 
     def reload(self) -> None:
         super().reload()
-        # The machines that commands have named so far, by the bytes that name them.
-        self._named: dict[bytes, HostedMachine] = {}
+        # The machines in use, by the end of an origin that has no idempotency key; and that key.
+        self._named: dict[bytes, tuple[HostedMachine, bytes]] = {}
 
     def apply(self, batch: Batch, entries: Sequence[eraftpb.Entry]) -> list[Applied]:
         """Apply ``entries`` and put their changes into ``batch``: ``stage`` and ``save``."""
@@ -203,10 +203,13 @@ class Applier(ReplicatedState):
 
         The last element is the part of the result that enters the digest.
         """
+        rest = origin[ORIGIN_BYTES:]
         if origin[0] == PROPOSAL:
-            hosted, key = self.default, origin[ORIGIN_BYTES:]
+            hosted, key = self.default, rest
         else:
-            hosted, key = self._machine_named_in(origin)
+            hosted, key = self._named.get(rest) or self._machine_named_in(origin)
+            context, position = hosted.context, self.position
+            context.index, context.term = position.index, position.term
         first = None
         if key:
             outcome, result, first = self._apply_keyed(hosted, key, command)
@@ -219,17 +222,17 @@ class Applier(ReplicatedState):
         return outcome, result, first, result
 
     def _machine_named_in(self, origin: bytes) -> tuple[HostedMachine, bytes]:
-        """Return the state machine of a named command, at its position, and the idempotency key."""
-        position = self.position
+        """Return the state machine of a named command, and the idempotency key."""
         try:
             name, key = split_named(origin)
-            if (hosted := self._named.get(name)) is None:
-                hosted = self._named[name] = self.enter(name.decode())
+            without_key = origin[ORIGIN_BYTES : len(origin) - len(key)]
+            if (known := self._named.get(without_key)) is None:
+                hosted = self.enter(name.decode())
+                known = self._named[without_key] = hosted, b""
                 self.catalog.use(hosted.name, hosted.has_hooks)
         except (MessageError, UnicodeDecodeError) as error:
-            raise unknown_entry(position.index, str(error)) from None
-        hosted.context.index, hosted.context.term = position.index, position.term
-        return hosted, key
+            raise unknown_entry(self.position.index, str(error)) from None
+        return known[0], key
 
     def _apply_other(
         self, batch: Batch, entry: eraftpb.Entry, origin: bytes, data: bytes
