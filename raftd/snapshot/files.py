@@ -246,6 +246,7 @@ class SnapshotStore:
         self._receiver: PartialDownload | None = None
         self._files: dict[str, SnapshotFile] = {}
         self.pinned: Collection[str] = ()  # Ids that `prune` must keep.
+        self.for_repair: dict[int, str] = {}  # More of them, by the member that is being repaired.
         self.is_own: Callable[[SnapshotFile], bool] = lambda file: True
         """Returns whether a file is of this node's state; `latest` returns no other."""
         # Unreadable files. They are left in place for the operator.
@@ -279,8 +280,9 @@ class SnapshotStore:
         files = self.list()
         # Received files may be newer, and must not displace the one that is to be kept as a backup.
         own = next(filter(self.is_own, files), None)
+        pinned = {*self.pinned, *self.for_repair.values()}
         for file in files[max(self.keep, 1) :]:
-            if file.id not in self.pinned and file is not own and file is not added:
+            if file.id not in pinned and file is not own and file is not added:
                 hit("snapshot.prune")
                 self.remove(file)
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from raft import SnapshotTemporarilyUnavailable
 from raft.eraftpb import Message, MsgSnapshot, Snapshot, member_ids
+from raftd.consensus.context import Timer
 from raftd.consensus.flush import Threads
 from raftd.consensus.log_size import InheritedLog
 from raftd.consensus.loop import RaftLoop
@@ -17,7 +18,7 @@ from raftd.consensus.persist import Replica
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.duties.witnesses import Witnesses
 from raftd.snapshot.files import SnapshotFile, SnapshotStore
-from raftd.snapshot.log_hold import LogHold
+from raftd.snapshot.log_hold import SILENCE_SECONDS, LogHold
 from raftd.snapshot.make import SnapshotMaker
 from raftd.snapshot.receive import Receiver, SnapshotSession
 from raftd.snapshot.repair import Repair
@@ -60,6 +61,7 @@ class Snapshots:
         )
         self._unverified = self._receiver.unverified
         self._unverified.update(f.id for f in files.list() if f.header.index > self._applier.index)
+        self._releases: dict[int, Timer] = {}  # Of the files of interrupted repairs, by member.
         files.is_own = self._is_own
         self.fresh, self.send = self._maker.fresh, self._sender.send
         self.transfers = self._sender.transfers
@@ -126,8 +128,11 @@ class Snapshots:
     async def send_for_repair(self, to: int, at_least: int) -> None:
         """Send an outvoted member the majority's state; AdminError unless it is installed."""
         node = self._node
-        # An existing file lets an interrupted transfer continue.
-        file = await self.compared(self.files.latest(at_least))
+        # Only the same file lets an interrupted transfer continue.
+        file = self.files.find(self.files.for_repair.get(to, ""))
+        if file is None or file.header.index < at_least:
+            file = self.files.latest(at_least)
+        file = await self.compared(file)
         if self._witnesses.confirmed < file.header.index or node.cluster.outvoted_at:
             raise AdminError(
                 Code.NO_QUORUM,
@@ -135,10 +140,16 @@ class Snapshots:
                 hint="see `raftctl verify`",
             )
         message = Message(msg_type=MsgSnapshot, from_=node.id, to=to, snapshot=file.message())
+        self._cancel_release(to)
+        self.files.for_repair[to], reason = file.id, "it was cancelled"
         try:
             reason = await self._sender.transfer(file, message, repair=True)
         except (OSError, RemoteError) as error:
             reason = str(error) or repr(error)
+        finally:
+            self._cancel_release(to)
+            at = node.loop.time() + (SILENCE_SECONDS if reason else 0)
+            self._releases[to] = node.loop.call_at(at, partial(self._release, to))
         if reason:
             raise AdminError(
                 Code.SNAPSHOT_BUSY,
@@ -146,6 +157,15 @@ class Snapshots:
                 hint="its state is unchanged; repeat the command",
             )
         node.log.info("snapshot sent", to=to, index=file.header.index)
+
+    def _cancel_release(self, to: int) -> None:
+        if (timer := self._releases.pop(to, None)) is not None:
+            timer.cancel()
+
+    def _release(self, to: int) -> None:
+        """Stop keeping the file of a member's repair."""
+        if self.files.for_repair.pop(to, None):
+            self.files.prune()
 
     def info(self) -> SnapshotInfo | None:
         """Describe the newest snapshot for clients."""
@@ -167,6 +187,9 @@ class Snapshots:
 
     def close(self) -> None:
         """Stop making, sending and receiving."""
+        self.files.for_repair.clear()  # So that no late release touches the folder.
+        for timer in self._releases.values():
+            timer.cancel()
         self.repair.close()
         self._sender.close()
         self._maker.close()

@@ -115,8 +115,10 @@ dial.seal_frame = seal_frame
 """
 
 
-def test_a_transfer_resumes_for_as_long_as_it_makes_progress():
-    with ThreadPoolExecutor() as pool, Incident(3, "--snapshot-rate", "2MiB") as cluster:
+@pytest.mark.parametrize("snapshot_entries", ["0", "20"])
+def test_a_transfer_resumes_for_as_long_as_it_makes_progress(snapshot_entries):
+    options = ("--snapshot-rate", "2MiB", "--snapshot-entries", snapshot_entries)
+    with ThreadPoolExecutor() as pool, Incident(3, *options, "--snapshot-keep", "1") as cluster:
         cluster[2].customize(DAMAGES_EVERY_THIRD_CHUNK)
         node = start_outvoted(cluster)
         for number in range(6):
@@ -124,7 +126,9 @@ def test_a_transfer_resumes_for_as_long_as_it_makes_progress():
         with node.client(DEADLINE) as client:
             running = pool.submit(client.repair)
             wait_for("the repair", lambda: cluster.put("load") and running.done(), 2 * DEADLINE)
-            assert running.result().node == 3
+            assert (running.result().node, running.result().source) == (3, 2)
+        kept = cluster[2].data_dir / "snapshots"
+        wait_for("the file to be released", lambda: len([*kept.iterdir()]) == 1)
         assert node.status().counters["damaged_frames"] >= 3
         cluster.check_sound(balance="right")
 
