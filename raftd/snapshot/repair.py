@@ -8,6 +8,7 @@ entries after that index again. One batch makes the switch, so a crash leaves ei
 import asyncio
 import contextlib
 import errno
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, replace
 from functools import partial
@@ -35,7 +36,7 @@ SAVED_FOLDER: Final = "saved"
 """In the data directory: the states that were replaced although they differed."""
 
 _ATTEMPTS: Final = 3
-"""Attempts in a row without progress. A change of the members or a damaged frame can spoil one."""
+"""Attempts in a row without progress, for each source. A damaged frame can spoil one."""
 
 _PATIENCE_ELECTIONS: Final = 10
 """Election timeouts without an applied entry after which a repair stops waiting for more."""
@@ -90,12 +91,12 @@ class RepairPlan:
 
 
 def choose_source(
-    node: RaftLoop, witnesses: Witnesses, full: Collection[int] = ()
+    node: RaftLoop, witnesses: Witnesses, failed: Collection[int] = ()
 ) -> tuple[list[int], int]:
     """Return the majority that outvotes this node, and the member to take the state from.
 
     Args:
-        full: Members that had no space for a snapshot; they come last.
+        failed: Members that could not make or deliver a snapshot; they come last.
     """
     majority = witnesses.majority()
     if not majority:
@@ -110,7 +111,7 @@ def choose_source(
     lagging = node.cluster.facts().lagging
     # A follower, if there is one in sync: the leader has more to do.
     return majority, min(
-        majority, key=lambda k: (k in full, k in lagging, k == node.cluster.leader, k)
+        majority, key=lambda k: (k in failed, k in lagging, k == node.cluster.leader, k)
     )
 
 
@@ -269,22 +270,26 @@ class Repair:
     async def _take_state(self, plan: RepairPlan, ask: AskForState) -> int:
         """Have the state replaced; return the member that was asked last."""
         majority, source = plan.majority, plan.source
-        failures = most_received = 0
-        full: set[int] = set()
+        # By source, since each has a file of its own.
+        failures: Counter[int] = Counter()
+        most_received: Counter[int] = Counter()
+        failed: set[int] = set()
         try:
             while True:
                 self.awaits, self.log_needed_from = source, self._store.first_index()
+                before = self._files.partial_bytes()
                 try:
                     await ask(source, self._lowest_useful_index())
                     return source
                 except AdminError as error:
-                    failures += 1
-                    if (received := self._files.partial_bytes()) > most_received:
-                        failures, most_received = 0, received
-                    tries_again = error.retryable and failures < _ATTEMPTS
-                    if error.code == Code.QUOTA:
-                        full.add(source)
-                        tries_again = not full.issuperset(majority)
+                    failures[source] += 1
+                    received = self._files.partial_bytes()
+                    if received != before and received > most_received[source]:
+                        failures[source], most_received[source] = 0, received
+                    tries_again = error.retryable
+                    if error.code == Code.QUOTA or failures[source] >= _ATTEMPTS:
+                        failed.add(source)
+                        tries_again = not failed.issuperset(majority)
                     elif tries_again:
                         await asyncio.sleep(self._node.election_timeout)
                     # A file that has arrived is installed without its sender.
@@ -294,7 +299,7 @@ class Repair:
                     if not tries_again:
                         error.retryable = False
                         raise
-                majority, source = choose_source(self._node, self._witnesses, full)
+                majority, source = choose_source(self._node, self._witnesses, failed)
         finally:
             self.awaits = self.log_needed_from = 0
 

@@ -133,6 +133,27 @@ def test_a_transfer_resumes_for_as_long_as_it_makes_progress(snapshot_entries):
         cluster.check_sound(balance="right")
 
 
+def test_another_member_sends_the_state_if_no_chunk_of_the_source_arrives():
+    with Incident() as cluster:
+        cluster[2].customize(DAMAGES_EVERY_THIRD_CHUNK.replace("% 3", "% 1"))
+        node = start_outvoted(cluster)
+        cluster.put("large", os.urandom(500_000))
+        cluster.catch_up()
+        assert repair(node)["source"] == 1
+
+
+def test_it_fails_once_no_member_makes_progress():
+    with Incident() as cluster:
+        for source in (1, 2):
+            cluster[source].customize(DAMAGES_EVERY_THIRD_CHUNK.replace("% 3", "% 1"))
+        node = start_outvoted(cluster)
+        for number in range(3):
+            cluster.put(f"large{number}", os.urandom(200_000))
+        cluster.catch_up()
+        assert "has not installed the snapshot of node 1" in on(node, "repair", "--yes").err
+        assert is_withheld(node)
+
+
 def test_another_member_sends_the_state_if_the_source_is_low_on_space():
     with Incident() as cluster:
         node = start_outvoted(cluster)
