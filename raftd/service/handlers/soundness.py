@@ -84,14 +84,18 @@ class SoundnessService(HandlerGroup):
             raise AdminError(
                 Code.TIMEOUT, f"node {node.id} has applied {applier.index} only, not {index}"
             )
-        if applier.verified is None or applier.verified[1] != index:
+        # The entry records the digest before it, but only until the next comparison.
+        digest = applier.digests.at(index - 1)
+        if digest is None and applier.verified is not None and applier.verified[1] == index:
+            digest = applier.verified[2]
+        if digest is None:
             raise AdminError(
                 Code.PRECONDITION,
                 f"node {node.id} went past entry {index} without applying it: it took a snapshot,"
                 " was started again, or another comparison came in between; compare again",
             )
-        digest, outvoted = applier.verified[2].hex(), bool(self._view.outvoted_at)
-        return pb.VerifyRow(id=node.id, index=index, hash=digest, outvoted=outvoted)
+        outvoted = bool(self._view.outvoted_at)
+        return pb.VerifyRow(id=node.id, index=index, hash=digest.hex(), outvoted=outvoted)
 
     async def _repair(self, caller: Caller, request: Request) -> Message:
         wanted, snapshots, started = request.repair, self._member.snapshots, self._node.loop.time()
