@@ -332,6 +332,8 @@ class LostEntries:
             return True
         # The dropped entries may have changed the voters, so those of the candidate count.
         voters = self._voters_of.get(candidate) or self._voters()
+        if (growth := self._lost_growth()) and end < growth:  # The candidate lacks it too.
+            voters = voters.union(self._lost_voters())
         others = voters - {candidate, self._context.id}
         return all(voter in self._ends and self._ends[voter] <= end for voter in others)
 

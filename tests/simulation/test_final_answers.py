@@ -11,7 +11,17 @@ from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.harness.disk import KEEP_ALL
 from tests.simulation.combined.hosts import cut_power
 from tests.simulation.operating.commands import ask
-from tests.simulation.test_combined import MOVE, NEW, REPLACE, apart, change, cluster, done, heal
+from tests.simulation.test_combined import (
+    MOVE,
+    NEW,
+    REPLACE,
+    apart,
+    change,
+    cluster,
+    done,
+    heal,
+    lose_sector,
+)
 
 __all__ = ["cluster"]
 
@@ -536,3 +546,20 @@ def test_an_abort_ends_a_begin_that_torn_logs_do_not_know_as_committed(cluster, 
     run.mend_all()
     assert run.serves(5000.0)
     assert run.world.checker.conf.quorums() == ({node.id for node in old},)
+
+
+def test_a_voter_of_an_aborted_change_is_not_elected_without_a_lost_growth(cluster):
+    run = cluster(1)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2], addrs={2: "host2"})
+    run.wait(2000.0)
+    run.kill(2)
+    run.world.nodes[1].note_end()
+    done(run, 1, kind=Change.ABORT)
+    done(run, 1, kind=Change.ADD, id=3, addr="host3", wait=True)
+    assert run.serves(5000.0)
+    run.kill(3)
+    lose_sector(run, 1)
+    run.mend_all(but=[3])
+    assert not run.wait(10_000.0, run.world.leader)
+    run.mend_all()
+    assert run.serves(20_000.0)
