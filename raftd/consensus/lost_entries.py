@@ -19,6 +19,7 @@ them stops, instead of acknowledging that leader's log or answering reads by its
 with old copies of their data count the terms again, so entries of equal terms are compared too.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
@@ -82,6 +83,8 @@ class LostEntries:
         # While this log is incomplete: where the peers' logs end, and the voters that they report.
         self._ends: dict[int, _Place] = {}
         self._voters_of: dict[int, set[int]] = {}
+        # The latest unapplied Rollback that a peer has reported, and the end in that report.
+        self._rollback = _Place(0, 0), _Place(0, 0)
         # While it is incomplete: the last heartbeat's term, and the commit index that it claims.
         self._claimed = _Place(0, 0)
         self._disproof = ""  # Why this log is known to differ from that leader's up to there.
@@ -184,8 +187,11 @@ class LostEntries:
         return self._enough is not None and is_only_voter
 
     def longer_logs(self) -> list[int]:
-        """Return the peers that have reported a log which ends after this incomplete one."""
+        """Return the peers that have reported a log with writes that this one may have lost."""
         own = self._place(self._raft.raft_log.last_index())
+        rollback, acknowledged = self._rollback
+        if own >= acknowledged:
+            own = max(own, rollback)  # The entries in between were never acknowledged.
         return sorted(peer_id for peer_id, end in self._ends.items() if end > own)
 
     @contextmanager
@@ -214,6 +220,8 @@ class LostEntries:
         end = self._place(log.last_index() if electable else log.committed)
         ends = self._context.unapplied("ROLLBACK")
         rollback = self._place(ends[-1]) if ends else _Place(0, 0)
+        if ends and len(self._raft.prs.configuration.voters) == 1:
+            end = max(end, self._acknowledged_before(rollback))
         growth = self._lost_growth() or _Place(0, 0)
         return LogReport(
             growth_term=growth.term,
@@ -228,6 +236,15 @@ class LostEntries:
             incomplete=self._enough is not None,
         )
 
+    def _acknowledged_before(self, entry: _Place) -> _Place:
+        """Return the last entry that can have been acknowledged when ``entry`` was appended.
+
+        The entry came with its leader's commit index, which may not cover earlier terms yet.
+        """
+        log = self._raft.raft_log
+        uncommitted = range(log.committed + 1, entry.number)
+        return self._place(log.committed + bisect_left(uncommitted, entry.term, key=log.term))
+
     def heard(self, peer_id: int, report: LogReport) -> None:
         """Record a peer's report."""
         if report.growth_term:
@@ -235,6 +252,8 @@ class LostEntries:
         if self._has_space_for(peer_id):
             self._ends[peer_id] = self._reported_end(report)
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])
+            rollback = _Place(report.rollback_term, report.rollback_index)
+            self._rollback = max(self._rollback, (rollback, self._ends[peer_id]))
         if self._enough is not None and peer_id == self._raft.leader_id:
             self._compare_with_claim(report.term, _Place(report.term, report.index))
         if report.incomplete and peer_id in self._raft.prs.progress:

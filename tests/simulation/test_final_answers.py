@@ -563,3 +563,69 @@ def test_a_voter_of_an_aborted_change_is_not_elected_without_a_lost_growth(clust
     assert not run.wait(10_000.0, run.world.leader)
     run.mend_all()
     assert run.serves(20_000.0)
+
+
+def withhold_commits(raft):
+    """Keep a node's commit index as it is, whatever its leader says; return it."""
+    committed, step = raft.raft_log.committed, raft.step
+
+    def step_without_commit(message):
+        message.commit = min(message.commit, committed)
+        step(message)
+
+    raft.step = step_without_commit
+    return committed
+
+
+def led_by_a_new_voter(cluster):
+    """Return a joint configuration in which node 1 is the only old voter, and node 4 leads."""
+    run = cluster(1)
+    done(run, 1, kind=Change.BEGIN, **MOVE)
+    run.request(1, 3.0, transfer_leader={"id": 4})
+    assert run.serves(3000.0)
+    run.wait(500.0)
+    return run
+
+
+def strand_rollback(run, leader):
+    assert change(run, leader, 3.0, kind=Change.ABORT).error is not None
+    assert run.world.nodes[leader].engine.unapplied("ROLLBACK")
+    assert run.wait(10_000.0, lambda: not run.world.leader())
+
+
+def test_a_stranded_rollback_does_not_discard_a_write_that_the_old_voter_has_lost(cluster):
+    run = led_by_a_new_voter(cluster)
+    run.world.nodes[1].note_end()
+    assert run.serves(3000.0)
+    run.sever(apart([1], NEW))
+    strand_rollback(run, 4)
+    lose_sector(run, 1)
+    heal(run)
+    run.mend_all()
+    assert not run.wait(15_000.0, run.world.leader)
+
+
+def test_a_stranded_rollback_is_finished_in_spite_of_an_unacknowledged_write(cluster):
+    run = led_by_a_new_voter(cluster)
+    cut_power(run, run.world.nodes[1], KEEP_ALL, torn=True)
+    assert not run.serves(50.0)
+    run.kill(6)
+    strand_rollback(run, 4)
+    run.mend_all()
+    assert run.serves(15_000.0)
+
+
+def test_the_stranded_rollback_of_a_new_leader_keeps_the_writes_of_the_last_one(cluster):
+    run = cluster(1)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2], addrs={2: "host2"})
+    run.wait(2000.0)
+    withhold_commits(run.world.nodes[2].raft)
+    run.world.nodes[1].note_end()
+    assert run.serves(3000.0)
+    lose_sector(run, 1)
+    run.world.start(1)
+    assert run.wait(10_000.0, run.world.nodes[2].raft.is_leader)
+    run.kill(1)
+    strand_rollback(run, 2)
+    run.mend_all()
+    assert not run.wait(15_000.0, run.world.leader)
