@@ -64,7 +64,9 @@ async def _require_no_longer_log(node: RaftLoop, deadline: float) -> None:
     """Refuse to elect the only old voter if a peer may have writes that it has lost."""
     if not node.lost_entries.aborts_alone():
         return
-    reported_at = min(deadline, node.loop.time() + _REPORT_ELECTIONS * node.election_timeout)
+    patience = _REPORT_ELECTIONS * node.election_timeout
+    reported_at = min(deadline, node.loop.time() + patience)
+    is_too_early = reported_at < node.leader_heard + patience  # Or since the start.
     if await node.until(lambda: bool(node.cluster.leader), reported_at):
         return
     if longer := node.lost_entries.longer_logs():
@@ -74,6 +76,13 @@ async def _require_no_longer_log(node: RaftLoop, deadline: float) -> None:
             "has later ones, which an abort would discard",
             hint="start all old and new voters; only if one is lost permanently, follow "
             "raftctl-recover(1)",
+        )
+    if is_too_early:
+        raise AdminError(
+            Code.CAMPAIGN_LOST,
+            f"node {node.id}, the only old voter, {INCOMPLETE}, and the new voters have not had "
+            "the time to report theirs",
+            hint=f"repeat the command with a timeout of more than {patience:g}s",
         )
 
 

@@ -629,3 +629,17 @@ def test_the_stranded_rollback_of_a_new_leader_keeps_the_writes_of_the_last_one(
     strand_rollback(run, 2)
     run.mend_all()
     assert not run.wait(15_000.0, run.world.leader)
+
+
+def test_a_short_timeout_does_not_let_an_abort_skip_the_reports(cluster):
+    run = led_by_a_new_voter(cluster)
+    run.world.nodes[1].note_end()
+    assert run.serves(3000.0)
+    lose_sector(run, 1)
+    run.sever(apart([1], NEW))
+    assert run.wait(10_000.0, lambda: not run.world.leader())
+    run.world.start(1)
+    answer = change(run, 1, 0.2, kind=Change.ABORT, campaign=True)
+    assert answer.error.code == Code.CAMPAIGN_LOST
+    heal(run)
+    assert run.serves(20_000.0)
