@@ -247,7 +247,8 @@ class LostEntries:
 
     def heard(self, peer_id: int, report: LogReport) -> None:
         """Record a peer's report."""
-        if report.growth_term:
+        # The election does not wait for a learner, so its copy may still be replaced.
+        if report.growth_term and self._context.id in report.voters:
             self._commit_growth(peer_id, _Place(report.growth_term, report.growth_index))
         if self._has_space_for(peer_id):
             self._ends[peer_id] = self._reported_end(report)

@@ -643,3 +643,20 @@ def test_a_short_timeout_does_not_let_an_abort_skip_the_reports(cluster):
     assert answer.error.code == Code.CAMPAIGN_LOST
     heal(run)
     assert run.serves(20_000.0)
+
+
+def test_a_learner_does_not_commit_a_lost_growth_that_no_voter_has(cluster):
+    run = cluster(1)
+    for node_id in 2, 3:
+        done(run, 1, kind=Change.ADD_LEARNER, id=node_id, addr=f"host{node_id}")
+    run.wait(2000.0)
+    run.kill(2)
+    learner = run.world.nodes[3].raft
+    committed = withhold_commits(learner)
+    run.world.nodes[1].note_end()
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2], learners=[3], unsafe=True)
+    assert run.wait(1000.0, lambda: learner.membership_log)
+    lose_sector(run, 1)
+    run.world.start(1)
+    run.wait(5000.0)
+    assert learner.raft_log.committed == committed
