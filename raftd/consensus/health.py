@@ -346,6 +346,14 @@ def missing_in_words(missing: Mapping[int, str]) -> str:
     return ", ".join(f"{member} ({why})" for member, why in missing.items())
 
 
+def keep_longer_logs(node_id: int) -> str:
+    """Return the advice for an only voter whose lost entries are on other nodes."""
+    return (
+        "start all old and new voters; if one is lost permanently, or they all run and elect no "
+        f"leader, stop node {node_id} and follow raftctl-recover(1) with the other nodes alone"
+    )
+
+
 def _waits_for_all_voters(facts: Facts) -> Problem | None:
     """Return a reason if every connected majority needs a member whose log is incomplete."""
     incomplete = set(facts.incomplete)

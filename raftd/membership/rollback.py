@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, majority
+from raftd.consensus.health import keep_longer_logs
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.tolerance import INCOMPLETE
 from raftd.membership.reach import unreachable_lines
@@ -74,8 +75,7 @@ async def _require_no_longer_log(node: RaftLoop, deadline: float) -> None:
             Code.CAMPAIGN_LOST,
             f"node {node.id}, the only old voter, {INCOMPLETE}, and node {ids_in_words(longer)} "
             "has later ones, which an abort would discard",
-            hint="start all old and new voters; only if one is lost permanently, follow "
-            "raftctl-recover(1)",
+            hint=keep_longer_logs(node.id),
         )
     if is_too_early:
         raise AdminError(

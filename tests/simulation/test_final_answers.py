@@ -603,6 +603,7 @@ def test_a_stranded_rollback_does_not_discard_a_write_that_the_old_voter_has_los
     heal(run)
     run.mend_all()
     assert not run.wait(15_000.0, run.world.leader)
+    assert "with the other nodes alone" in change(run, 1, kind=Change.ABORT).error.hint
 
 
 def test_a_stranded_rollback_is_finished_in_spite_of_an_unacknowledged_write(cluster):
