@@ -234,10 +234,13 @@ class Versions:
         hosted = self._applier.named(name)
         if name and self.current < NAMED_MACHINES_VERSION:
             return self.refusal(NAMED_MACHINES_VERSION, f"the state machine {name!r}")
+        known = {} if hosted.name in BUILT_IN else self._known_features()
+        members = [each.get(hosted.name, frozenset()) for each in known.values()]
         try:
             version = getattr(hosted.machine, "cluster_version_needed", lambda _: 1)(command)
-            lacking = {} if hosted.name in BUILT_IN else self._lacking(hosted, command)
-            unrecorded = getattr(hosted.machine, "_raftd_unrecorded", lambda _: "")(command)
+            lacking = self._lacking(hosted, command, known) if known else {}
+            waits_for = getattr(hosted.machine, "_raftd_unrecorded", lambda *_: "")
+            unrecorded = waits_for(command, members)
         except Exception:
             return None  # The command is malformed, which `apply` reports.
         if not lacking and unrecorded and self.due(name) is not None:
@@ -246,7 +249,7 @@ class Versions:
         if not lacking:
             return self.refusal(version, "this command")
         if getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command):
-            known, now = self._known_features(), self._node.loop.time()
+            now = self._node.loop.time()
             self._lacked |= {k: (what[:_TEXT_MAX], known[k], now) for k, what in lacking.items()}
         return AdminError(
             Code.UNSUPPORTED,
@@ -255,14 +258,16 @@ class Versions:
             details={"reason": "lacks", "members": ",".join(map(str, lacking))},
         )
 
-    def _lacking(self, hosted: HostedMachine, command: bytes) -> dict[int, str]:
+    def _lacking(
+        self, hosted: HostedMachine, command: bytes, known: dict[int, Features]
+    ) -> dict[int, str]:
         """Return the members whose code cannot apply a command, each with what it lacks."""
         lacks = getattr(hosted.machine, "lacks", lambda command, features: "")
         lacks_by_features: dict[frozenset[str] | None, str] = {
             None: f"the state machine {hosted.name!r}"
         }
         found = {}
-        for node_id, machines in self._known_features().items():
+        for node_id, machines in known.items():
             features = machines.get(hosted.name)
             if features not in lacks_by_features:
                 lacks_by_features[features] = lacks(command, features)

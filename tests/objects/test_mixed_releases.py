@@ -304,6 +304,20 @@ def test_a_shape_follows_the_initial_value_that_members_have_now(value, steps):
         run(cluster, "self.part = Part()")
 
 
+@pytest.mark.parametrize("value", ["{}", "'é{}'", "Job({})", "raftd.ReplicatedDict(dict(a={}))"])
+def test_a_member_without_an_attribute_does_not_write_its_former_initial_value(value):
+    cluster = Cluster(release())
+    first, _, last = cluster.nodes
+    declaration = job("a: int") * ("Job" in value)
+    old, new = (release(declaration, part=f"self.m = {value.format(n)}") for n in (1, 2))
+    deploy(cluster, old, 1)
+    assert last.machine._raftd_next_command([each.announced for each in cluster.nodes]) is None
+    start(first, new)
+    run(cluster, "self.part = Part()")
+    deploy(cluster, new)
+    run(cluster, f"assert self.part.m == {value.format(2)}")
+
+
 def test_a_shape_follows_a_rollback_before_the_attribute_returns():
     cluster = Cluster(release())
     first = cluster.nodes[0]

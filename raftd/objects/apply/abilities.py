@@ -134,12 +134,12 @@ class Abilities:
                 return f"{what}, for the initial value of {path}"
         return ""
 
-    def unrecorded(self, data: bytes) -> str:
+    def unrecorded(self, data: bytes, members: list[frozenset[str]]) -> str:
         """Return a field in the arguments of a command that its class's schema lacks so far.
 
         A member that applies the command after a rollback would not know that it is a field.
         For initial values any part counts, since a member applies them even if it lacks one.
-        A call also waits for initial values that differ between members.
+        A call also waits for initial values that differ between members, or from their shape.
         """
         try:
             _, command, calls = self._parse(data)
@@ -150,7 +150,14 @@ class Abilities:
                 return f"the field {name}.{part}"
             if command.name == INITIALIZE:
                 return f"{name}.{part}"
+        if initial.abandoned(self._state, members) and any(map(self._is_of_program, calls)):
+            return "the initial values"
         return "the initial values" if self._may_use_unstored(calls) else ""
+
+    def _is_of_program(self, call: Command) -> bool:
+        """Return whether a call runs a method of the program, which may make a nested object."""
+        instance = self._state.objects.get(call.name.rpartition(".")[0])
+        return self._spec(call) is not None and not is_built_in(type(instance))
 
     def _needs_of_initial(self, command: Command) -> frozenset[Need]:
         """Return what all members need for initial values; the command has them as text.

@@ -33,6 +33,8 @@ def feature(state: State) -> str:
             checksums[path] = checksum
             if row.startswith(OBJECT):
                 waiting.append(path)
+    # In the form of a recorded shape, so that a member without the attribute can compare the two.
+    checksums |= {part.path: crc32(part.as_utf8().as_row()) for part in shapes.own_parts(state)}
     return _PREFIX + json.dumps(checksums, sort_keys=True, separators=(",", ":"))
 
 
@@ -51,6 +53,8 @@ def next_command(state: State, members: Sequence[Features], *, is_starting: bool
     each = [found for found in map(announced, members) if found is not None]
     if not each or len(each) < len(members):
         return None
+    if outdated := abandoned(state, members):
+        return initialize_command([], utf8=True, outdated=outdated)
     # A value means the same to all members only if their classes do.
     is_alike = all(recording.announced(one) == recording.announced(members[0]) for one in members)
     paths = differing(state, each)
@@ -60,6 +64,40 @@ def next_command(state: State, members: Sequence[Features], *, is_starting: bool
         # its restart does not wait for them.
         paths = sorted(state.unstored)
     return _shapes_command(state, each, may_replace=is_alike) or values_command(state, paths)
+
+
+def abandoned(state: State, members: Sequence[Features]) -> list[str]:
+    """Return the parts of shapes that some members lack, and whose value all others have changed.
+
+    In an object that a method makes, only the former would write the recorded value.
+    """
+    recorded = shapes.recorded(state)
+    partial = _partial(tuple(members)) if recorded else {}
+    changed = [at for at in partial if at in recorded and crc32(recorded[at]) not in partial[at]]
+    if not changed:
+        return []
+    around = [path for path in partial if any(is_below(at, path) for at in changed)]
+    return sorted(at for at in recorded if any(is_below(at, path) for path in around))
+
+
+@lru_cache(256)
+def _partial(members: tuple[Features, ...]) -> dict[str, set[int]]:
+    """Return the checksums of the attributes that only some members have."""
+    each = [found for found in map(announced, members) if found is not None]
+    defaults = {
+        (name, key, part.default)
+        for member in members
+        for name, schema in recording.announced(member).items()
+        for key, part in schema.parts.items()
+    }
+    # While a default differs, a method still makes the value with the recorded one.
+    if len(each) < len(members) or len(defaults) > len({one[:2] for one in defaults}):
+        return {}
+    return {
+        path: {member[path] for member in each if path in member}
+        for path in set[str]().union(*each)
+        if not all(path in member for member in each)
+    }
 
 
 def differing(state: State, each: Sequence[dict[str, int]]) -> list[str]:

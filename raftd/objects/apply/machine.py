@@ -28,6 +28,7 @@ from raftd.objects.state.caches import note_initial_caches
 from raftd.objects.state.captured import forget_unused, note_replaced
 from raftd.objects.state.private import note_initial_private
 from raftd.objects.state.publish import replace
+from raftd.objects.state.shapes import SHAPES
 from raftd.objects.state.state import State
 from raftd.state_machine.interface import (
     ApplyContext,
@@ -169,11 +170,10 @@ class ObjectMachine(StateMachine):
     def _raftd_blocks_caller(self, command: bytes) -> bool:
         return self._abilities.blocks_caller(command)
 
-    def _raftd_unrecorded(self, command: bytes) -> str:
+    def _raftd_unrecorded(self, command: bytes, members: list[frozenset[str]]) -> str:
         """Return what a command needs of the one that is due; empty if it need not wait."""
-        return (
-            self._abilities.unrecorded(command) if self.state.schemas or self.state.unstored else ""
-        )
+        may_wait = self.state.schemas or self.state.unstored or SHAPES in self.state.tables
+        return self._abilities.unrecorded(command, members) if may_wait else ""
 
     def _raftd_next_command(self, members: Iterable[frozenset[str]]) -> bytes | None:
         """Return a command that has become due, now that the members have these features."""

@@ -44,6 +44,9 @@ class Initial(NamedTuple):
 
         return Initial(self.path, unescaped(self.row), self.items and unescaped(self.items))
 
+    def as_row(self) -> bytes:
+        return json.dumps([self.row, self.items]).encode()
+
 
 def is_record(path: str) -> bool:
     """Return whether a table is one of these, rather than part of the program's state."""
@@ -70,14 +73,19 @@ def own_shape(state: State, parent: str, name: str) -> Iterator[Initial]:
 
 def unrecorded(state: State) -> list[Initial]:
     """Return the parts of this member's nested objects that the cluster has not recorded."""
+    known = recorded(state)
+    return [part for part in own_parts(state) if part.path not in known]
+
+
+def own_parts(state: State) -> list[Initial]:
+    """Return the parts of the nested objects that this member's ``__init__`` has made."""
     outermost: list[str] = []  # The objects of the program's own classes that are in no other.
     for path, prototype in sorted(state.prototypes.items()):
         is_placed = path in (state.initial or ())
         if is_placed and not is_built_in(type(prototype)):
             outermost += [] if any(is_below(path, other) for other in outermost) else [path]
-    known = recorded(state)
     shapes = (own_shape(state, *path.rpartition(".")[::2]) for path in outermost)
-    return [part for shape in shapes for part in shape if part.path not in known]
+    return [part for shape in shapes for part in shape]
 
 
 def recorded(state: State) -> dict[str, bytes]:
@@ -88,7 +96,7 @@ def recorded(state: State) -> dict[str, bytes]:
 def record(draft: Draft, part: Initial) -> None:
     """Record a part, unless another member has done so before."""
     if draft.get(part.path) is None:
-        draft.put(part.path, json.dumps([part.row, part.items]).encode())
+        draft.put(part.path, part.as_row())
 
 
 def recorded_shape(state: State, path: str) -> list[Initial]:

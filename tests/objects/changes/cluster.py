@@ -116,7 +116,8 @@ class Cluster:
             if lacking:
                 raise Refused(f"a member lacks {lacking}")
         with suppress(ValueError):
-            if getattr(node.machine, "_raftd_unrecorded", lambda _: "")(command):
+            members = [each.announced for each in self.nodes]
+            if getattr(node.machine, "_raftd_unrecorded", lambda *_: "")(command, members):
                 self.record(node)  # The node has its caller wait for that.
         self._log.append(command)
         for each in [node, *self.running()]:
