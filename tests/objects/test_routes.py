@@ -168,3 +168,46 @@ def test_a_warning_names_a_declared_object_that_a_read_pays_for(holding):
         for _ in range(2):
             fresh(one, "self._index.held[0], self._other.held[0]")
     assert ["_index" in each for each in warnings] == [True]
+
+
+def _in_a_thread(function):
+    def run():
+        thread = threading.Thread(target=function)
+        thread.start()
+        thread.join()
+
+    return run
+
+
+@pytest.mark.parametrize("read", [fresh, lambda one, code: one.root.read(code)])
+@pytest.mark.parametrize("size", [0, 600])
+@pytest.mark.parametrize("through_object", [False, True])
+def test_reads_follow_a_dict_that_a_thread_has_changed_during_one(
+    holding, read, size, through_object
+):
+    health = {"down": [], **dict.fromkeys(range(size))}
+    probe = _in_a_thread(lambda: (one.root._a if through_object else health)["down"].append(1))
+    one = holding(_a=health, _b=health, _own=probe)
+    read(one, "self._a['down'], self._own()")
+    if through_object:
+        assert fresh(one, "self._a['down']") == [1]
+    probe()
+    assert fresh(one, "self._b['down']") == fresh(one, "self._a['down']") == [1, 1]
+
+
+def test_a_call_does_not_see_a_cache_that_the_program_has_changed_too(holding):
+    one = holding(_memo=[])
+    one.root.read("self._memo.extend([2, 1])")
+    one.root._memo.sort()
+    assert fresh(one, "self._memo") == [1, 2]
+    assert one.call("run", "self._memo") == fresh(one, "self._memo") == []
+    one.root.read("self._memo.append(1)")
+    assert fresh(one, "self._memo") == []
+
+
+def test_a_warning_names_an_attribute_that_has_changed_during_a_read(holding):
+    one = holding(_turn=0, _unchanged=[])
+    with _warnings() as warnings:
+        for _ in range(3):
+            fresh(one, "setattr(self, '_turn', self._turn + 1), self._unchanged")
+    assert ["Root._turn" in each and "local=" in each for each in warnings] == [True]

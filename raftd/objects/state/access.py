@@ -3,7 +3,8 @@
 A method may reach that copy through a closure or another object; its stored attributes are then
 those of the working copy. Any other code may change a value in place, so a value that was handed
 out is decoded again before a linearizable read. What a read-only method or a setter does to a
-private attribute is hidden from calls and linearizable reads.
+private attribute is hidden from calls, and from linearizable reads unless the program changes it
+too.
 """
 
 import logging
@@ -21,7 +22,16 @@ from raftd.objects.state import aliases, private
 from raftd.objects.state.attributes import Attributes
 from raftd.objects.state.base import Place, Scope, Stateful, attributes_of, dict_of, layout
 from raftd.objects.state.state import Attribute, State
-from raftd.objects.state.visits import Aids, Saved, Visit, are_equal, can_change, is_large
+from raftd.objects.state.visits import (
+    LARGE_ITEMS,
+    Aids,
+    Saved,
+    Trace,
+    Visit,
+    are_equal,
+    can_change,
+    is_large,
+)
 
 _Fetch = Callable[[Stateful, str], Any]
 
@@ -51,6 +61,7 @@ class Watch:
         "_outer",
         "_setter",
         "_state",
+        "_traces",
         "_used",
         "_visits",
     )
@@ -60,6 +71,7 @@ class Watch:
         self._is_fresh = is_fresh
         self._setter = setter
         self._used: dict[Attribute, Stateful] = {}  # Those that had no trace before.
+        self._traces: set[Trace] = set()
         self._visits: dict[Attribute, Visit] = {}
         self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it has assigned to the others.
         # For the attributes with aliases: the former values of all of them.
@@ -72,18 +84,24 @@ class Watch:
 
     def __exit__(self, *_: object) -> None:
         _current.watch, state = self._outer, self._state
+        for trace in () if self._is_fresh else self._traces:
+            trace.after_read()
+        for key in self._used:
+            state.traces.pop(key, None)
         changed = set()
         for key, visit in self._visits.items():
             if visit.is_costly and key in self._used:
                 _warn_of_cost(_where(state, *key))
-            if not visit.end():
+            if not (paths := visit.end()):
                 continue
             changed.add(key)
             if state.row(join(*key)) is not None:
                 state.handed_out.add(key)
             elif key in self._used:
                 state.untraced[key] = (visit.former(),)
-                state.read_aids.pop(key, None)
+                # Another thread has dropped the aids if it has fetched the attribute meanwhile.
+                is_shared = state.read_aids.pop(key, None) is not visit.aids
+                state.traces[key] = Trace(visit.value, paths[:LARGE_ITEMS], is_shared=is_shared)
             elif key in state.untraced:
                 state.untraced[key] = (visit.undo(),)
         for key, instance in self._used.items():
@@ -96,9 +114,12 @@ class Watch:
             elif self._setter:
                 changed.add(key)
                 _warn_of_setter(_where(state, key[0], self._setter), key[1])
+            else:
+                _warn_of_read(_where(state, *key))
         for key in changed.intersection(self._groups):
             for (holder, alias), saved in self._groups[key].items():
                 holder.untraced[alias] = (saved.copy,)
+                holder.traces[alias] = state.traces.get(key)
                 holder.read_aids.pop(alias, None)
                 holder.aliases.pop(alias, None)
 
@@ -171,7 +192,13 @@ class Watch:
         return False
 
     def _hides(self, key: Attribute) -> bool:
-        return self._is_fresh and key in self._state.untraced and key not in self._used
+        if key not in self._state.untraced or key in self._used:
+            return False
+        trace = self._state.traces.get(key)
+        if trace is not None and trace not in self._traces:
+            self._traces.add(trace)
+            trace.before_read()
+        return self._is_fresh and not (trace and trace.is_shared)
 
 
 def _of_class(instance: Stateful, name: str) -> Any:
@@ -344,6 +371,15 @@ def _warn_of_cost(where: str) -> None:
     _log.warning(
         "each read-only method that uses %s compares a large object in it, to notice a change; if"
         " no replicated method changes it, name it in local= of the class",
+        where,
+    )
+
+
+@lru_cache(1024)
+def _warn_of_read(where: str) -> None:
+    _log.warning(
+        "%s has changed during a read-only method, so calls and linearizable reads may get its"
+        " former value; unless it is a cache of stored data, name it in local= of the class",
         where,
     )
 

@@ -82,6 +82,31 @@ def _is_constant(value: Any) -> bool:
     return all(map(_is_constant, value)) if isinstance(value, tuple) else not can_change(value)
 
 
+class Trace:
+    """The parts of a value that changed during a read, as the reads since have left them.
+
+    Of a large part only the length is kept, so that a read still costs what it uses.
+
+    Attributes:
+        is_shared: The program changes the value too, so it may have made the first change.
+    """
+
+    def __init__(self, value: Any, paths: list[Path], *, is_shared: bool) -> None:
+        self._value, self._paths, self.is_shared = value, paths, is_shared
+        self._left = Saved(self._sample())
+
+    def _sample(self) -> list[Any]:
+        parts = (_part_at(self._value, path) for path in self._paths)
+        return [len(part) if is_large(part) else part for part in parts]
+
+    def before_read(self) -> None:
+        self.is_shared = self.is_shared or not self._left.matches(self._sample())
+
+    def after_read(self) -> None:
+        if not (self.is_shared or self._left.matches(sample := self._sample())):
+            self._left = Saved(sample)
+
+
 class Visit:
     """One read of one attribute.
 
@@ -91,7 +116,7 @@ class Visit:
 
     def __init__(self, value: Any, aids: Aids, *, can_reload: bool = False) -> None:
         self.value = value
-        self._aids = aids
+        self.aids = aids
         self._can_reload = can_reload
         self._saved: dict[Path, tuple[Any, Saved]] = {}  # A part, and a copy from before its use.
         self._lent: dict[Path, _StandIn] = {}
@@ -111,9 +136,9 @@ class Visit:
         if not is_large(part):
             self.save(path, part)
             return part
-        found = self._aids.stand_ins.get(path)
+        found = self.aids.stand_ins.get(path)
         if found is None or found._part is not part or not found._is_current():
-            found = self._aids.stand_ins[path] = _STAND_INS[type(part)]._of(part, path)
+            found = self.aids.stand_ins[path] = _STAND_INS[type(part)]._of(part, path)
         found._visit, self._lent[path] = self, found
         return found
 
@@ -130,26 +155,28 @@ class Visit:
         elif self._can_reload:
             self._saved[()] = part, Saved(_ABSENT)
         else:
-            if self._aids.whole is None or not self._aids.whole.matches(part):
-                self._aids.whole = Saved(part)
-            self._saved[()] = part, self._aids.whole
+            if self.aids.whole is None or not self.aids.whole.matches(part):
+                self.aids.whole = Saved(part)
+            self._saved[()] = part, self.aids.whole
 
     @property
     def is_costly(self) -> bool:
         """Whether the read pays for a large instance, however little of it it has used."""
         return any(before.is_costly for _, before in self._saved.values())
 
-    def end(self) -> bool:
-        """Return whether the read may have changed the value."""
+    def end(self) -> list[Path]:
+        """Return the parts that the read may have changed."""
         for stand_in in self._lent.values():
             stand_in._take_back()
         for path, stand_in in self._lent.items():
             stand_in._visit = None
             if self._is_saved(path):  # The read may have changed the container directly since.
-                self._aids.stand_ins.pop(path, None)
-        return not all(
-            before.matches(_part_at(self.value, path)) for path, (_, before) in self._saved.items()
-        )
+                self.aids.stand_ins.pop(path, None)
+        return [
+            path
+            for path, (_, before) in self._saved.items()
+            if not before.matches(_part_at(self.value, path))
+        ]
 
     def undo(self) -> Any:
         """Return the value as it was, for which the changed one is used up."""
@@ -157,15 +184,15 @@ class Visit:
         for path, (_, before) in reversed(self._saved.items()):
             value = _put(value, path, before.copy)
             if not path:
-                self._aids.whole = None
-            elif (stand_in := self._aids.stand_ins.get(path[:-1])) is not None:
+                self.aids.whole = None
+            elif (stand_in := self.aids.stand_ins.get(path[:-1])) is not None:
                 stand_in._hold(path[-1], before.copy)
         return value
 
     def former(self) -> Any:
         """Return a copy of the value as it was."""
         if () in self._saved:
-            value, self._aids.whole = self._saved[()][1].copy, None
+            value, self.aids.whole = self._saved[()][1].copy, None
         else:
             # By identity too, because another key may lead to a part that was changed.
             instead = {id(part): before.copy for part, before in reversed(self._saved.values())}
