@@ -1,5 +1,6 @@
 """Ways to an object's own copy that the generator lacks, and programs that must keep working."""
 
+import collections
 import copy
 import functools
 import itertools
@@ -211,3 +212,11 @@ def test_a_warning_names_an_attribute_that_has_changed_during_a_read(holding):
         for _ in range(3):
             fresh(one, "setattr(self, '_turn', self._turn + 1), self._unchanged")
     assert ["Root._turn" in each and "local=" in each for each in warnings] == [True]
+
+
+@pytest.mark.parametrize("kind", [set, dict.fromkeys, lambda items: collections.deque(items, 600)])
+def test_a_thread_may_add_an_item_while_a_read_copies_a_large_container(holding, kind):
+    items, new = kind(range(600)), [600]
+    add = getattr(items, "update", None) or items.extend
+    one = holding(_items=items, _own=_in_a_thread(lambda: new and add({new.pop(): 0})))
+    assert 600 in fresh(one, "[self._own() or item for item in self._items]")

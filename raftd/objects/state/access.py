@@ -201,6 +201,19 @@ class Watch:
         return self._is_fresh and not (trace and trace.is_shared)
 
 
+def run_watched(state: State, read: Callable[[], Any]) -> Any:
+    """Run a read-only method of the program."""
+    with Watch(state):
+        try:
+            return read()
+        except (RuntimeError, KeyError):
+            # Another thread can interrupt ``list(x.items())`` or ``dict(x)`` only with a stand-in.
+            visits = _current.watch._visits.values() if _current.watch else ()
+            if not [visit for visit in visits if visit.withdraw_outdated()]:
+                raise
+        return read()
+
+
 def _of_class(instance: Stateful, name: str) -> Any:
     """Return an attribute as an object without a value of its own has it; else AttributeError."""
     kind = type(instance)

@@ -15,7 +15,7 @@ from raftd.objects.format.signatures import mismatch
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
 from raftd.objects.format.tables import DELETED, OBJECT, is_below
 from raftd.objects.state.absorb import absorb
-from raftd.objects.state.access import Watch
+from raftd.objects.state.access import Watch, run_watched
 from raftd.objects.state.base import (
     BUILT_IN,
     PLAIN_OBJECT,
@@ -198,8 +198,7 @@ def read_here(
             if is_built_in(type(instance)):
                 result = function(instance, *args, **kwargs)
             else:
-                with Watch(state):
-                    result = function(instance, *args, **kwargs)
+                result = run_watched(state, lambda: function(instance, *args, **kwargs))
             return result.copy() if isinstance(result, RowView) else result
         finally:
             state.reader, applying.schemas = outer, outer_schemas

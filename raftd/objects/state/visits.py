@@ -164,6 +164,13 @@ class Visit:
         """Whether the read pays for a large instance, however little of it it has used."""
         return any(before.is_costly for _, before in self._saved.values())
 
+    def withdraw_outdated(self) -> bool:
+        """Lend the value itself from now on if it has changed under a stand-in; return whether."""
+        if all(each._is_current() for each in self._lent.values()):
+            return False
+        self.save((), self.value)
+        return True
+
     def end(self) -> list[Path]:
         """Return the parts that the read may have changed."""
         for stand_in in self._lent.values():
@@ -317,7 +324,13 @@ class _StandIn:
         self._base.__init__(self, self._part)
 
     def _is_current(self) -> bool:
-        return bool(self._base.__len__(self) == len(self._part))
+        if self._base.__len__(self) != len(self._part):
+            return False
+        with suppress(RuntimeError):  # A thread is changing it.
+            return self._base is set or (
+                next(self._base.__reversed__(self), None) is next(reversed(self._part), None)
+            )
+        return False
 
     def _hold(self, key: Any, item: Any) -> None:
         _set_item(self._base, self, key, item)
