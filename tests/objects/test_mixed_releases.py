@@ -379,3 +379,22 @@ def test_an_initial_value_that_no_command_can_store_is_never_due(name):
     for number, node in enumerate(cluster.nodes):
         start(node, release(root=f"setattr(self, {name!r}, {number})"))
     assert node.machine._raftd_next_command([each.announced for each in cluster.nodes]) is None
+
+
+@pytest.mark.parametrize("default", ["default={}", "default_factory=lambda: {}"])
+@pytest.mark.parametrize(
+    ("alias", "config", "key"),
+    [
+        ("alias='maxTries'", "", "maxTries"),
+        ("alias='max-tries'", "", "max-tries"),
+        ("alias='maxTries'", "populate_by_name=True", "n"),
+        ("validation_alias=pydantic.AliasChoices('a', 'b')", "", "b"),
+        ("", "alias_generator=str.upper", "N"),
+    ],
+)
+def test_the_default_of_a_field_with_an_alias_changes(default, alias, config, key):
+    head = f"@raftd.storable\n@pydantic.dataclasses.dataclass(config=dict({config}))\n"
+    source = f"{head}class Job: n: int = pydantic.Field({default}, {alias})"
+    cluster = Cluster(release(source.format(3)))
+    deploy(cluster, release(source.format(4)), 1)
+    run(cluster, f"assert [Job().n, Job(4).n, Job(**{{{key!r}: 4}}).n] == [3, 4, 4]")

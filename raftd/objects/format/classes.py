@@ -325,8 +325,20 @@ class Record(Form):
 
     def is_argument(self, own: str) -> bool:
         """Return whether the constructor can be given another value than the default."""
-        parameter = inspect.signature(self.kind).parameters.get(own)
-        return parameter is not None and parameter.kind is not parameter.POSITIONAL_ONLY
+        return bool(self.keywords(own))
+
+    def keywords(self, own: str) -> list[str]:
+        """Return the keywords by which the constructor takes a field."""
+        field = getattr(self.kind, "__pydantic_fields__", {}).get(own)
+        if field is None or field.validation_alias is None or field.init is False:
+            parameter = inspect.signature(self.kind).parameters.get(own)
+            return [own] if parameter and parameter.kind is not parameter.POSITIONAL_ONLY else []
+        config, alias = getattr(self.kind, "__pydantic_config__", {}), field.validation_alias
+        aliases = getattr(alias, "choices", [alias]) * config.get("validate_by_alias", True)
+        by_name = config.get("populate_by_name") or config.get("validate_by_name") or not aliases
+        # The last one yields to all others, also to a path into another argument.
+        found = [*aliases, own] if by_name else aliases
+        return [each for each in found if type(each) is str] if type(found[-1]) is str else []
 
 
 def _or_none(value: Any) -> Any:

@@ -74,11 +74,11 @@ def _wrap_constructor(form: classes.Record) -> None:
         defaults = _in_effect(made) if classes.BY_TYPE.get(made) is form else {}
         if not defaults:
             return original(first, *args, **kwargs)
-        given = {*list(signature.parameters)[: len(args)], *kwargs}
-        arguments = [name for name in defaults if form.is_argument(name)]
-        kwargs |= {
-            name: hand_over(decode(defaults[name])) for name in arguments if name not in given
-        }
+        positional = set(list(signature.parameters)[: len(args)])
+        arguments = {name: keywords for name in defaults if (keywords := form.keywords(name))}
+        for name, keywords in arguments.items():
+            if positional.isdisjoint([name, *keywords]) and kwargs.keys().isdisjoint(keywords):
+                kwargs[keywords[-1]] = hand_over(decode(defaults[name]))
         result = original(first, *args, **kwargs)
         for name in defaults.keys() - arguments:
             if _has_own_default(form, first, name):
