@@ -220,3 +220,14 @@ def test_a_thread_may_add_an_item_while_a_read_copies_a_large_container(holding,
     add = getattr(items, "update", None) or items.extend
     one = holding(_items=items, _own=_in_a_thread(lambda: new and add({new.pop(): 0})))
     assert 600 in fresh(one, "[self._own() or item for item in self._items]")
+
+
+def test_a_nested_object_that_a_call_replaces_loses_its_cache(member):
+    class Part(Root):
+        def __init__(self, n):
+            self.n, self._memo = n, {}
+
+    one = member(lambda: Root(part=Part(1)), 4)
+    for n in (1, 2):
+        assert one.root.part.read("self._memo.setdefault('n', self.n)") == n
+        one.call("run", "setattr(self, 'part', type(self.part)(2))")

@@ -229,6 +229,12 @@ class _Collector:
         initial = state.initial_rows(path, marker)
         recorded = shapes.recorded_names(state, path, marker)
         deleted = self._deleted_in(instance)
+        # The program keeps its instance, with the caches of the object that was at this path.
+        self._transaction.stale += [
+            key
+            for key in list(state.untraced)
+            if key[0] == path and not ((trace := state.traces.get(key)) and trace.is_shared)
+        ]
         for name in sorted({*values, *initial, *deleted, *(recorded or ())}):
             is_unrecorded = name in initial and recorded is not None and name not in recorded
             if name in values:
