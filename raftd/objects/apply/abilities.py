@@ -156,8 +156,8 @@ class Abilities:
 
     def _is_of_program(self, call: Command) -> bool:
         """Return whether a call runs a method of the program, which may make a nested object."""
-        instance = self._state.objects.get(call.name.rpartition(".")[0])
-        return self._spec(call) is not None and not is_built_in(type(instance))
+        path = call.name.rpartition(".")[0]
+        return self._spec(call) is not None and not is_built_in(type(self._state.objects[path]))
 
     def _needs_of_initial(self, command: Command) -> frozenset[Need]:
         """Return what all members need for initial values; the command has them as text.
