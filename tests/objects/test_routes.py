@@ -231,3 +231,13 @@ def test_a_nested_object_that_a_call_replaces_loses_its_cache(member):
     for n in (1, 2):
         assert one.root.part.read("self._memo.setdefault('n', self.n)") == n
         one.call("run", "setattr(self, 'part', type(self.part)(2))")
+
+
+def test_a_read_does_not_fail_while_its_changes_are_examined(holding):
+    class Growing:
+        def __reduce_ex__(self, protocol):
+            table[len(table)] = 0  # As another thread may do at this moment.
+            return Growing, ()
+
+    table = {"a": Growing()}
+    assert fresh(holding(_table=table), "self._table.setdefault('b', 1)") == 1

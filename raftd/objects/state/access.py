@@ -225,7 +225,10 @@ def _of_class(instance: Stateful, name: str) -> Any:
 
 def _serves_process(before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
     """Return whether a change is about a lock or a callback, which methods must then get."""
-    shared = private.shared_in(after)
+    try:
+        shared = private.shared_in(after)
+    except RuntimeError:  # Another thread is changing it, or it is too deep.
+        return True
     return bool(shared or after in ((), (None,))) and shared != private.shared_in(before)
 
 
