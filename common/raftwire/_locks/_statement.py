@@ -2,7 +2,7 @@
 
 Python runs signal handlers at the start of a function, so no ``try`` inside ``__exit__`` catches
 every interrupt. But the statement holds the bound ``__exit__`` from before ``__enter__`` until it
-ends, and nothing else does: a weak reference to that object tells when the statement is over.
+ends, and nothing else does: a weak reference to a part of it tells when the statement is over.
 """
 
 from __future__ import annotations
@@ -11,17 +11,24 @@ import sys
 import threading
 from collections.abc import Callable
 from functools import partial
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, TypeVar, cast
 from weakref import ref
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-Statement = ref[Callable[..., Any]]
+Statement = ref[CodeType]
 """It is dead once its ``with`` statement has ended."""
 
 _latest = threading.local()
-"""``exit``: where this thread has last looked up an exit method, and a reference to the result."""
+"""``exit``: where this thread has last looked up an exit method, and a reference to its marker."""
+
+_new_marker = (lambda: None).__code__.replace
+"""Returns an object that has weak references, and that the garbage collector does not track.
+
+The collector clears references to tracked objects before it closes a generator, whose block would
+then run its cleanup without the lock.
+"""
 
 
 def _place(manager: object, frame: FrameType) -> tuple[object, ...]:
@@ -48,7 +55,8 @@ class _WatchedExit:
             return self._method
         # Not a bound method, which a call takes apart and drops before the function has run.
         bound = partial(self._method, manager)
-        _latest.exit = _place(manager, sys._getframe(1)), ref(bound)
+        vars(bound)["marker"] = marker = _new_marker()
+        _latest.exit = _place(manager, sys._getframe(1)), ref(marker)
         return bound
 
 

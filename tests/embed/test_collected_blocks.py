@@ -1,0 +1,48 @@
+"""Blocks in generators that the garbage collector ends, as after a streaming response."""
+
+import asyncio
+import gc
+
+import raftwire
+
+
+def test_the_cleanup_of_a_generator_still_has_the_lock(start):
+    node, holders = start().node(1), []
+
+    def rows(cycle):
+        with node.lock("job"):
+            try:
+                yield
+            finally:
+                holders.append(node.client.holder("job"))
+
+    cycle = []
+    cycle.append(rows(cycle))
+    next(cycle[0])
+    del cycle
+    gc.collect()
+    assert holders[0] is not None
+    assert node.client.holder("job") is None
+
+
+def test_the_cleanup_of_an_async_generator_still_has_the_lock(start):
+    client, holders = raftwire.AsyncClient(start().socket(1)), []
+
+    async def rows(cycle):
+        async with client.lock("job"):
+            try:
+                yield
+            finally:
+                await asyncio.sleep(0.2)
+                holders.append(await client.holder("job"))
+
+    async def main():
+        cycle = []
+        cycle.append(rows(cycle))
+        await anext(cycle[0])
+        del cycle
+        gc.collect()
+        async with client, client.lock("job", timeout=5):
+            assert any(holders)
+
+    asyncio.run(main())
