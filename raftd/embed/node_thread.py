@@ -10,7 +10,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from typing import Any, TypeVar
 
-from raftwire._transport._waits import Waits, start_thread
+from raftwire._transport._waits import Waits, mark_node_thread, start_thread
 from raftwire.errors import AdminError
 
 T = TypeVar("T")
@@ -31,6 +31,7 @@ class DaemonThread(threading.Thread):
 
     def run(self) -> None:
         self._has_begun = True
+        mark_node_thread()
         try:
             super().run()
         finally:

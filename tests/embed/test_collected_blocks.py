@@ -2,6 +2,9 @@
 
 import asyncio
 import gc
+import time
+
+import pytest
 
 import raftwire
 
@@ -46,3 +49,24 @@ def test_the_cleanup_of_an_async_generator_still_has_the_lock(start):
             assert any(holders)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("kind", ["lock", "lease"])
+def test_a_release_in_the_thread_of_the_node_does_not_wait_for_the_node(start, kind):
+    node = start().node(1)
+
+    def rows():
+        with node.lock("job", ttl=60) if kind == "lock" else node.lease(60) as held:
+            node.kv.put("k", "v", lease=held.fence.lease if kind == "lock" else held.id)
+            yield
+
+    async def collect():
+        began = time.monotonic()
+        generator.close()
+        return time.monotonic() - began
+
+    next(generator := rows())
+    with node.kv.watch("k", timeout=10) as changes:
+        assert node._wait(collect()) < 1
+        next(changes)
+    assert node.kv.get("k") is None

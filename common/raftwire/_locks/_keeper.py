@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import signal
 import sys
 import threading
@@ -13,7 +14,7 @@ from typing import Protocol, TypeVar
 
 from raftwire._locks._lease import Tenure
 from raftwire._locks._statement import Statement
-from raftwire._transport._waits import Waits, new_rlock, start_thread
+from raftwire._transport._waits import Waits, in_node_thread, new_rlock, start_thread
 from raftwire.admin import Response, Steps
 from raftwire.errors import LeaseLost, LockLost
 
@@ -119,7 +120,13 @@ class Keeper(BaseKeeper):
 
     def release(self) -> None:
         """Stop renewing, and revoke the lease."""
-        if not self.is_inherited and not self.finish(self.tenure.release()):
+        if self.is_inherited:
+            return
+        if in_node_thread():
+            self.abandoned = True
+            with suppress(RuntimeError):  # No thread can start; the lease will expire.
+                _thread.start_new_thread(self.finish, (self.tenure.release(),))
+        elif not self.finish(self.tenure.release()):
             self._lose(self.tenure.GONE)
 
     def finish(self, steps: Steps[T]) -> T:
@@ -134,7 +141,7 @@ class Keeper(BaseKeeper):
 
     def join(self) -> None:
         """Wait for the thread, and so for ``on_lost``, unless that is the caller."""
-        can_run = not (self.is_inherited or sys.is_finalizing())
+        can_run = not (self.is_inherited or sys.is_finalizing() or in_node_thread())
         if can_run and self._thread is not threading.current_thread():
             self._thread.join()
 
