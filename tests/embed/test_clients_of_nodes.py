@@ -1,6 +1,7 @@
 """The clients inside embedded nodes."""
 
 import asyncio
+import math
 
 import pytest
 
@@ -61,10 +62,22 @@ def test_a_newcomer_that_adds_itself_is_told_to_ask_a_member(start, short_dir):
 
 
 @pytest.mark.timeout(30)
-def test_a_lock_does_not_wait_for_ever_at_a_closed_node(start):
+@pytest.mark.parametrize("timeout", [None, math.inf])
+def test_a_lock_does_not_wait_for_ever_at_a_closed_node(start, timeout):
     node = start().node(1)
     node.kv.put("k", "v")
     node.close()
     node.client.timeout = 0.2
     with pytest.raises(raftd.AdminError, match="SHUTTING_DOWN"):
-        node.lock("job").acquire()
+        node.lock("job").acquire(timeout=timeout)
+
+
+@pytest.mark.timeout(30)
+def test_a_watch_does_not_wait_for_ever_at_a_closed_node(start):
+    node = start().node(1)
+    node.kv.put("k", "v")
+    changes = node.kv.watch("k")
+    node.close()
+    node.client.timeout = 0.2
+    with pytest.raises(raftd.AdminError, match="SHUTTING_DOWN"):
+        next(changes)

@@ -20,7 +20,7 @@ from raftwire import admin, kv
 from raftwire._kv_calls import read, write
 from raftwire._locks import _clock
 from raftwire._locks._lease import RETRY_S, Tenure
-from raftwire._transport._attempts import TRY_ANOTHER_MEMBER, after_unknown
+from raftwire._transport._attempts import TRY_ANOTHER_MEMBER, after_unknown, is_closed
 from raftwire.admin import Call, Pause, Poll, Steps
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.kv import Fence, KeyValue, KvCompare, KvQueryResult, KvResult, KvWatchEvents
@@ -108,7 +108,7 @@ class Claim(Tenure):
                 reached = reached or self._grant is not None or not _is_unreachable(error)
                 if not (reached and _is_transient(error)):
                     raise
-                if timeout is None and _is_closed(error):
+                if self._deadline == inf and is_closed(error):
                     raise
                 unknown = not self.token and (unknown or error.outcome is Outcome.UNKNOWN)
                 if (left := self._time_left()) > 0:
@@ -306,11 +306,6 @@ def _changes(key: bytes, after: int, left: Callable[[], float]) -> Poll:
 
 def _is_unreachable(error: AdminError) -> bool:
     return "socket" in error.details or "sockets" in error.details
-
-
-def _is_closed(error: AdminError) -> bool:
-    """Return whether the program has closed its own node, which no supervisor restarts."""
-    return error.code == Code.SHUTTING_DOWN and error.details.get("reason") == "closed"
 
 
 def _is_transient(error: AdminError) -> bool:

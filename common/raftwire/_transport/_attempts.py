@@ -207,6 +207,11 @@ class Attempts:
         return after_unknown(error) if self.unknown else error
 
 
+def is_closed(error: AdminError) -> bool:
+    """Return whether the program has closed its own node, which no supervisor restarts."""
+    return error.code == Code.SHUTTING_DOWN and error.details.get("reason") == "closed"
+
+
 def after_unknown(error: AdminError) -> AdminError:
     """Return the error of a last attempt, if an earlier one may have been applied."""
     if error.outcome is Outcome.UNKNOWN:
@@ -294,6 +299,8 @@ class StreamAttempts:
         if self._answered:
             ended = error.code in self._ends
             if not self._resumable or not (ended or self._lost):
+                raise error
+            if self._lost and now >= self.attempts.deadline and is_closed(error):
                 raise error
             began_again = self._persistent and error.retryable and now >= self.attempts.deadline
             if not self._lost or began_again or now - self.tried_at > self._resume_timeout:

@@ -14,6 +14,7 @@ from raftwire._transport._attempts import (
     Attempts,
     Failover,
     StreamAttempts,
+    is_closed,
     connect_seconds,
     failover_of,
     wrong_answer,
@@ -100,7 +101,7 @@ class BaseClient:
             return 0.0
         # A stream that has begun outlasts an outage also while it reads pages again.
         is_persistent = stream.has_begun and self.retries and stream.call.timeout is None
-        if stream.paged and is_persistent and error.retryable:
+        if stream.paged and is_persistent and error.retryable and not is_closed(error):
             return _PAGE_RETRY_S
         raise error
 
