@@ -102,12 +102,12 @@ class SharedNode(ClientMethods):
         self._objects._expects_node = False
         self.client = self._objects.admin
         self._log = new_log(node=id)
-        self._blocks_begun = 0  # Of `async with`.
+        self._starts = 0  # Counted when the program asks, not when a thread gets to it.
         self._forked()
 
     def _forked(self) -> None:
         self._standby: DaemonThread | None = None
-        self._hosting = False
+        self._hosting = self._is_start_counted = False
         self._holder: int | None = None  # The process that had the data directory at the last try.
         self._stopping = Waits()
         self._lifecycle_lock = new_rlock()
@@ -125,10 +125,14 @@ class SharedNode(ClientMethods):
         def start() -> None:
             with self._lifecycle_lock:
                 if not is_cancelled:
-                    self.start()
+                    self._is_start_counted = True
+                    try:
+                        self.start()
+                    finally:
+                        self._is_start_counted = False
 
         host.notice_fork()
-        self._blocks_begun += 1
+        self._starts += 1
         try:
             await asyncio.to_thread(start)
         except asyncio.CancelledError:
@@ -138,12 +142,12 @@ class SharedNode(ClientMethods):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        blocks_begun = self._blocks_begun
+        starts = self._starts
 
         def close() -> None:
             with self._lifecycle_lock:
-                # After a cancellation nobody waits for this, and the next block may have the node.
-                if self._blocks_begun == blocks_begun:
+                # After a cancellation nobody waits for this, and the node may be started again.
+                if self._starts == starts:
                     self.close()
 
         host.notice_fork()
@@ -160,6 +164,8 @@ class SharedNode(ClientMethods):
         host.notice_fork()
         host.check_may_start()
         with self._lifecycle_lock:
+            if not self._is_start_counted:
+                self._starts += 1
             if self._standby is not None and not self._stopping.ended:
                 return
             try:

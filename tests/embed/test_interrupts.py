@@ -428,3 +428,7 @@ def test_a_cancelled_async_with_does_not_close_the_node_of_the_next(short_dir):
 
 def test_objects_expect_no_node_after_a_failed_start(short_dir):
     run(OWN_VALUE_AFTER_A_FAILED_START, short_dir)
+
+
+def test_a_cancelled_async_with_does_not_close_the_node_of_a_later_start(short_dir):
+    run(SHARED + ENTERED_AGAIN.replace("async with node", "with node"), short_dir)
