@@ -552,6 +552,7 @@ def _explained(error: LockedError) -> LockedError:
         advice = (
             "another node of this process; close that one first. In a notebook, restart the kernel,"
             ' and begin the cell with: if "node" in globals(): node.close()'
+            " (for a raftd.Node: await node.close())"
         )
     else:
         advice = (

@@ -7,7 +7,9 @@ import pytest
 
 import raftd
 import raftwire
+from raftd.storage.kvstore import LockedError
 from raftd.testing.ports import ReservedPort
+from raftctl.ports import free_port
 
 
 def test_propose_takes_the_idempotency_key_under_both_names(start):
@@ -81,3 +83,13 @@ def test_a_watch_does_not_wait_for_ever_at_a_closed_node(start):
     node.client.timeout = 0.2
     with pytest.raises(raftd.AdminError, match="SHUTTING_DOWN"):
         next(changes)
+
+
+def test_the_advice_for_a_notebook_awaits_the_close_of_a_node(short_dir):
+    async def run_cell_twice():
+        peers = {1: f"127.0.0.1:{free_port()}"}
+        async with raftd.Node(1, peers, data_dir=short_dir / "data"):
+            with pytest.raises(LockedError, match=r"await node\.close"):
+                await raftd.Node(1, peers, data_dir=short_dir / "data").start()
+
+    asyncio.run(run_cell_twice())
