@@ -7,9 +7,9 @@ import pytest
 
 import raftd
 import raftwire
+from raftctl.ports import free_port
 from raftd.storage.kvstore import LockedError
 from raftd.testing.ports import ReservedPort
-from raftctl.ports import free_port
 
 
 def test_propose_takes_the_idempotency_key_under_both_names(start):

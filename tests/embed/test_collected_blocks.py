@@ -2,11 +2,25 @@
 
 import asyncio
 import gc
+import subprocess
+import sys
 import time
 
 import pytest
 
 import raftwire
+from raftctl.ports import free_port
+
+PATCHED_AFTER_THE_IMPORT = """
+import sys, raftwire.lock, gevent.monkey
+gevent.monkey.patch_all()
+import raftd
+
+with raftd.BlockingNode(1, {1: sys.argv[1]}, data_dir="data") as node:
+    with node.lock("job"):
+        pass
+    assert node.kv.count("job/", consistency="stale") == 0
+"""
 
 
 def test_the_cleanup_of_a_generator_still_has_the_lock(start):
@@ -70,3 +84,9 @@ def test_a_release_in_the_thread_of_the_node_does_not_wait_for_the_node(start, k
         assert node._wait(collect()) < 1
         next(changes)
     assert node.kv.get("k") is None
+
+
+def test_other_greenlets_of_the_node_s_thread_wait_for_their_release(short_dir):
+    address = f"127.0.0.1:{free_port()}"
+    command = [sys.executable, "-c", PATCHED_AFTER_THE_IMPORT, address]
+    subprocess.run(command, cwd=short_dir, check=True)

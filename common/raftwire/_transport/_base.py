@@ -14,9 +14,9 @@ from raftwire._transport._attempts import (
     Attempts,
     Failover,
     StreamAttempts,
-    is_closed,
     connect_seconds,
     failover_of,
+    is_closed,
     wrong_answer,
 )
 from raftwire._transport._channel import Channel

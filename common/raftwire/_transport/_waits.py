@@ -111,17 +111,15 @@ def new_rlock() -> threading.RLock:
     return cast("threading.RLock", _RLock()) if is_affected else lock
 
 
-_this_thread = threading.local()
-
-
 def mark_node_thread() -> None:
     """Record that a node answers no request while this thread waits."""
-    _this_thread.runs_node = True
+    # Not a `threading.local`, which all greenlets share if gevent patches after the import.
+    vars(threading.current_thread())["_runs_node"] = True
 
 
 def in_node_thread() -> bool:
     """Return whether this thread is marked. The garbage collector runs a program's code in any."""
-    return hasattr(_this_thread, "runs_node")
+    return hasattr(threading.current_thread(), "_runs_node")
 
 
 def start_thread(thread: threading.Thread) -> None:
