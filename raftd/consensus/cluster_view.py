@@ -126,6 +126,7 @@ class ClusterView:
         self.unmet: set[int] = set()
         self.incomplete: set[int] = set()  # Members whose log may lack acknowledged entries.
         self.lost_voters: Sequence[int] = ()  # See `Facts.lost_voters`.
+        self.longer_logs: Sequence[int] = ()  # See `Facts.longer_logs`.
         self.quorum_linked = True  # Whether a majority is connected, as of the last `update_links`.
         self.sync = Sync(context)
         self.reports: Reports | None = None
@@ -354,6 +355,7 @@ class ClusterView:
             future_voters=self.future_voters,
             remedies={k: text for k in missing if (text := self._context.network.remedy(k))},
             lost_voters=self.lost_voters,
+            longer_logs=self.longer_logs,
             unmet=tuple(sorted(self.unmet)),
             has_data=self.has_data,
             incomplete=sorted(self.incomplete.intersection(self._raft.prs.ids()) - missing.keys()),

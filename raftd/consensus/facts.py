@@ -52,6 +52,8 @@ class Facts:
     # While this log is incomplete: other voters of membership entries that it has not applied, or
     # has lost as the only voter.
     lost_voters: Sequence[int] = ()
+    # While this log is that of the only (old) voter, and incomplete: the nodes with later writes.
+    longer_logs: Sequence[int] = ()
     # The members that refuse writes.
     refusals: Mapping[int, Problem] = field(default_factory=dict)
     # The members whose data differs from this node's, without a majority on either side.

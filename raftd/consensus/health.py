@@ -356,6 +356,14 @@ def keep_longer_logs(node_id: int) -> str:
 
 def _waits_for_all_voters(facts: Facts) -> Problem | None:
     """Return a reason if every connected majority needs a member whose log is incomplete."""
+    if longer := [k for k in facts.longer_logs if k not in facts.missing]:
+        return Problem(
+            Cause.LOG_INCOMPLETE,
+            State.UNHEALTHY,
+            f"no leader is elected: node {facts.node_id} {INCOMPLETE}; the only copy may be on "
+            + ", ".join(f"node {k}" for k in longer),
+            keep_longer_logs(facts.node_id),
+        )
     incomplete = set(facts.incomplete)
     connected = member_ids(facts.config) - facts.missing.keys()  # A forced Begin names others too.
     for voters, up in _majorities(facts):

@@ -117,7 +117,7 @@ class LostEntries:
                 self._show_lost_voters()
                 return
             self._kv.side_delete(SIDE_INCOMPLETE)
-            self._enough, self._cluster.lost_voters = None, ()
+            self._enough, self._cluster.lost_voters, self._cluster.longer_logs = None, (), ()
             self._cluster.incomplete.discard(self._context.id)
             self._context.log.info("log is complete", index=log.persisted)
             if self._cluster.reports is not None:
@@ -173,6 +173,7 @@ class LostEntries:
 
     def _show_lost_voters(self) -> None:
         """Tell health which nodes an election waits for, beyond the voters that it knows."""
+        self._cluster.longer_logs = self.longer_logs() if self.aborts_alone() else ()
         named = self._voters() - self._raft.prs.voter_ids()
         self._cluster.lost_voters = sorted(named.union(self._lost_voters()) - {self._context.id})
 

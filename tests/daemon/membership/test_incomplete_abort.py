@@ -82,3 +82,9 @@ def test_health_names_the_voters_of_a_forced_begin() -> None:
         crash_with_begin(cluster)
         start_incomplete(cluster, 1, 2, 3)
         wait_for("the cause", lambda: "may be on node 4" in ctl(cluster, 1, "health").out, 10.0)
+
+
+def test_health_does_not_advise_to_discard_the_writes_of_a_running_node() -> None:
+    with Cluster(1) as cluster:
+        lose_joint_write(cluster, "entering")
+        wait_for("the advice", lambda: "other nodes alone" in ctl(cluster, 1, "health").out, 10.0)
