@@ -81,8 +81,6 @@ class PlannedChange:
         # The voters of a forced change that this leader has begun. Its plan ends with its Begin, so
         # a later leader does not know of the force, and waits until the rest is safe.
         self._forced: frozenset[int] = frozenset()
-        self._voted: set[int] = set()  # The nodes that were voters when this one last saw them.
-        self._note_voters()
         self._note_changes()
 
     def consider(self) -> None:
@@ -116,15 +114,10 @@ class PlannedChange:
             self._forced = frozenset()
         if node.raft.prs.config_index != config_index:
             self._handed_over_at = -math.inf
-            self._note_voters()
         if self._applier.settings.planned_change not in ("", plan):
             self.recorded_at = self._loop.time()
         target = self.target()
         node.cluster.future_voters = () if target is None else frozenset(target.voters)
-
-    def _note_voters(self) -> None:
-        prs = self._node.raft.prs
-        self._voted = self._voted.difference(prs.ids()).union(prs.voter_ids())
 
     def _poll(self) -> None:
         self._timer = None
@@ -182,11 +175,11 @@ class PlannedChange:
 
     def reached(self, request: MemberChangeRequest, now: ConfState) -> bool:
         """Return whether the configuration ``now`` already satisfies a request."""
-        return reached(request, now, self._applier.removed_learners)
+        return reached(request, now, self._applier.left_as_learner.get(request.id, False))
 
     def seems_reached(self, request: MemberChangeRequest, now: ConfState) -> bool:
         """As `reached`, but take a member that has left in an unknown role for a learner."""
-        return self.reached(request, now) or reached(request, now, {request.id} - self._voted)
+        return reached(request, now, self._applier.left_as_learner.get(request.id, True))
 
     def is_begun(self, request: MemberChangeRequest, now: ConfState) -> bool:
         """Return whether a change is complete, or will complete without another request."""

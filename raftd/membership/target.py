@@ -1,6 +1,6 @@
 """Computes the configuration that a membership request asks for."""
 
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from raft.eraftpb import ConfState, member_ids
@@ -83,10 +83,10 @@ def leads_to(request: MemberChangeRequest, now: ConfState) -> bool:
     return listed and {*now.learners, *now.learners_next} == learners_in(request, now)
 
 
-def reached(request: MemberChangeRequest, now: ConfState, removed_learners: Container[int]) -> bool:
+def reached(request: MemberChangeRequest, now: ConfState, was_learner: bool) -> bool:
     """Return whether the configuration ``now`` already satisfies the request.
 
-    A learner counts as a replacement only for the ``removed_learners``: others may have voted.
+    A learner counts as a replacement only if the member that has left ``was_learner``.
     """
     voters, learners = {*now.voters}, {*now.learners, *now.learners_next}
     kind, node_id = request.kind, request.id
@@ -101,7 +101,7 @@ def reached(request: MemberChangeRequest, now: ConfState, removed_learners: Cont
     if kind == Kind.REMOVE:
         return node_id in now.removed
     if kind == Kind.REPLACE:
-        replacements = voters | learners if node_id in removed_learners else voters
+        replacements = voters | learners if was_learner else voters
         return node_id in now.removed and request.new_id in replacements
     if kind == Kind.ADD and not request.wait:
         return node_id in voters or node_id in now.awaiting_promotion
@@ -119,7 +119,8 @@ def will_reach(request: MemberChangeRequest, now: ConfState) -> bool:
         awaiting_promotion=now.awaiting_promotion,
     )
     after.removed.extend(member_ids(now) - member_ids(after))
-    return bool(now.voters_outgoing) and reached(request, after, now.learners_outgoing)
+    was_learner = request.id in now.learners_outgoing
+    return bool(now.voters_outgoing) and reached(request, after, was_learner)
 
 
 def prepares(plan: MemberChangeRequest | None, now: ConfState) -> bool:

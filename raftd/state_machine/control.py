@@ -52,7 +52,8 @@ def apply_conf(
         before.learners_outgoing,
     ):
         state.aborted_at = entry.index
-    state.removed_learners |= {*before.learners_outgoing}.intersection(conf_state.removed)
+    for node in {*before.voters_outgoing, *before.learners_outgoing} & {*conf_state.removed}:
+        state.left_as_learner[node] = node in before.learners_outgoing
     members = eraftpb.member_ids(conf_state)
     state.set_addresses(
         batch, {node: address for node, address in addresses.items() if node in members}

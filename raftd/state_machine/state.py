@@ -67,8 +67,8 @@ class ReplicatedState:
         # Nonce, index and digest of the last VerifyAt entry; None before the first.
         self.verified: tuple[bytes, int, bytes] | None = None
         self.aborted_at = 0  # The last entry that has given up a membership change, or may have.
-        # The members that were learners when they left, by the entries applied since the start.
-        self.removed_learners: set[int] = set()
+        # Whether a member was a learner when it left, by the entries applied since the start.
+        self.left_as_learner: dict[int, bool] = {}
         self.reload()
 
     def _host(self, name: str, machine: StateMachine) -> HostedMachine:
