@@ -27,19 +27,20 @@ class SharedPages:
 
     def __init__(self, member: Member) -> None:
         self._member = member
-        # Small pages that were read at the applied index, by machine, watch and position.
+        # Small pages that were read from the present state, by machine, watch and position.
         self._pages: dict[tuple[str, bytes, int], ChangePage] = {}
-        self._index = 0
+        self._state = (0, b"")  # Index and digest: a repair can end at the same index.
 
     def read(self, machine: str, watch: bytes, position: int) -> ChangePage:
         """Return a watch's next changes, as `StateMachine.changes` does; or raise AdminError."""
         cluster = self._member.consensus.cluster
         if cluster.outvoted_at:  # The watch may have begun before.
             raise cluster.outvoted_error()
-        hosted = self._member.applier.named(machine)
-        index, key = self._member.applier.index, (hosted.name, watch, position)
-        if index != self._index:
-            self._pages, self._index = {}, index
+        applier = self._member.applier
+        hosted = applier.named(machine)
+        state, key = (applier.index, applier.digest), (hosted.name, watch, position)
+        if state != self._state:
+            self._pages, self._state = {}, state
         page = self._pages.get(key)
         if page is None:
             page = hosted.machine.changes(hosted.reader, watch, position)

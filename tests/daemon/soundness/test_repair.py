@@ -142,6 +142,22 @@ def test_an_entry_that_always_goes_wrong_there_is_not_applied_again():
 
 
 @pytest.mark.long
+def test_a_watch_gets_no_change_of_the_former_state():
+    def watched():
+        with cluster[3].client(DEADLINE) as client:
+            start = client.kv.get("balance").mod_revision
+            return next(client.kv.watch("balance", start_revision=start)).kv.value
+
+    with Incident() as cluster:
+        cluster.start_in_dispute()
+        assert watched() == faulty.WRONG
+        cluster.start(2)
+        faulty.wait_until_outvoted(cluster[3])
+        repair(cluster[3])
+        assert watched() == b"right"
+
+
+@pytest.mark.long
 def test_without_a_majority_for_one_state_it_is_refused(cluster):
     cluster[2].kill()
     wait_for("node 3 to miss node 2", lambda: "node 2" in reasons(cluster[3]))
