@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import raftd
+from raftd.objects.apply.queries import Queries
 from raftwire import Client, Code
 from tests.harness.ctl import raftctl
 from tests.harness.processes import DEADLINE
@@ -28,6 +29,10 @@ class Shop(raftd.Replicated):
     @raftd.readonly
     def total(self):
         return self.balance
+
+    @raftd.readonly
+    def report(self):
+        return str(self.balance) * 2_000_000
 
 
 def is_outvoted(cluster, node_id):
@@ -119,3 +124,29 @@ def test_its_program_cannot_read_attributes_or_items_either(start):
     cluster.leader()
     raftctl("-s", cluster.socket(3), "repair", "--yes")
     assert (shop.balance, int(shop.sales), shop.prices["tea"]) == (105, 2, 100)
+
+
+def test_a_watch_gets_no_change_of_the_former_state(start):
+    cluster = start(size=3, objects={"shop": Shop})
+    cluster.sync()
+    shop = cluster.object(3, "shop")
+    watch = raftd.Watch(shop)
+    outvote(cluster, 3)
+    cluster.node(3).client.repair()
+    with pytest.raises(raftd.ChangesLost):
+        next(watch)
+    shop.sell("jam", 5)
+    assert next(watch).value == 105
+
+
+def test_a_long_answer_of_the_former_state_is_not_continued(start, monkeypatch):
+    cluster = start(size=3, objects={"shop": Shop})
+    node, asked, answer = cluster.node(3), [], Queries.answer
+    monkeypatch.setattr(Queries, "answer", lambda *both: asked.append(both[1]) or answer(*both))
+    with raftd.ObjectClient(cluster.socket(3)) as client:
+        client.connect(Shop(), "shop").report()
+    rest, _, _ = node.query(asked[-2], state_machine="shop").partition(b"\n")
+    outvote(cluster, 3)
+    node.client.repair()
+    with pytest.raises(raftd.AdminError, match="ask again"):
+        node.query(rest, state_machine="shop")

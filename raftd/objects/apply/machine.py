@@ -118,6 +118,10 @@ class ObjectMachine(StateMachine):
             state.initial = state.tables
         self._recent_commands.clear()
         is_new, self._opened_with = reader is not self._opened_with, reader
+        if is_new:  # A repair can put another state at the same revision.
+            self._queries = Queries(state)
+            with state.lock:
+                state.history.clear()
         try:
             self._load(reader, is_new)
         except RecursionError:  # Earlier releases had no limit on nesting.

@@ -31,9 +31,13 @@ class History:
     def reset(self, revision: int) -> None:
         """Forget the changes, because the state was replaced by that of ``revision``."""
         if revision != self.revision:
-            self.revision = self._floor = revision
-            self._commits.clear()
-            self._bytes = 0
+            self.revision = revision
+            self.clear()
+
+    def clear(self) -> None:
+        """Forget the changes up to the present revision."""
+        self._floor, self._bytes = self.revision, 0
+        self._commits.clear()
 
     def add(self, revision: int, changes: Sequence[RowChange]) -> None:
         """Record the changes of one call."""
