@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, BinaryIO, Final, TypeVar
 
 from raftd.telemetry.timing import Durations
+from raftwire._transport._waits import mark_node_thread
 
 T = TypeVar("T")
 
@@ -79,6 +80,7 @@ class Flusher:
         return time.perf_counter() - started, failure
 
     def _run(self) -> None:
+        mark_node_thread()
         while (mark := self._marks.get()) is not None:
             seconds, failure = self._flush()
             try:

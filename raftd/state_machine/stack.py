@@ -12,6 +12,8 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final, TypeVar
 
+from raftwire._transport._waits import mark_node_thread
+
 T = TypeVar("T")
 
 STACK_FRAMES: Final = 10_000
@@ -49,6 +51,7 @@ class _DeepThread(threading.Thread):
         self._variables = contextvars.copy_context()
 
     def run(self) -> None:
+        mark_node_thread()
         more = _stack_depth() + STACK_FRAMES - sys.getrecursionlimit()
         more += _COUNTER_FRAMES * self._counted
         _add_frames(more)
