@@ -17,7 +17,7 @@ from functools import cached_property, partial
 from types import MemberDescriptorType
 from typing import Any, Final, NoReturn, TypeVar, overload
 
-from raftd.objects.format import schemas, standard_types
+from raftd.objects.format import pydantic_fields, schemas, standard_types
 from raftd.objects.format.features import applying, lacking
 from raftd.objects.format.schemas import Part, Schema
 
@@ -276,7 +276,9 @@ class Record(Form):
                 value, factory = _default_of(field), field.default_factory
             found[name] = value if factory is None else _constant_of(factory)
             if field is not None and found[name] is not _MISSING:
-                found[name] = _converted(self.kind, self.own_name(name), field, found[name])
+                found[name] = pydantic_fields.converted_default(
+                    self.kind, self.own_name(name), field, found[name]
+                )
         return found
 
     def needs(self, data: Any) -> Iterable[str]:
@@ -333,12 +335,7 @@ class Record(Form):
         if field is None or field.validation_alias is None or field.init is False:
             parameter = inspect.signature(self.kind).parameters.get(own)
             return [own] if parameter and parameter.kind is not parameter.POSITIONAL_ONLY else []
-        config, alias = getattr(self.kind, "__pydantic_config__", {}), field.validation_alias
-        aliases = getattr(alias, "choices", [alias]) * config.get("validate_by_alias", True)
-        by_name = config.get("populate_by_name") or config.get("validate_by_name") or not aliases
-        # The last one yields to all others, also to a path into another argument.
-        found = [*aliases, own] if by_name else aliases
-        return [each for each in found if type(each) is str] if type(found[-1]) is str else []
+        return pydantic_fields.keywords(self.kind, own, field)
 
 
 def _or_none(value: Any) -> Any:
@@ -355,21 +352,6 @@ def _constant_of(factory: Callable[[], Any]) -> Any:
 
 def _default_of(field: Any) -> Any:
     return _MISSING if type(field.default).__name__ == "PydanticUndefinedType" else field.default
-
-
-def _converted(kind: Any, name: str, field: Any, default: Any) -> Any:
-    """Return the default of a field of pydantic as a new instance has it."""
-    config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
-    if not (field.validate_default or config.get("validate_default")):
-        return default
-    with suppress(Exception):  # The model is frozen, or its validators need other fields.
-        blank = kind.model_construct()
-        kind.__pydantic_validator__.validate_assignment(blank, name, copy.deepcopy(default))
-        return getattr(blank, name)
-    with suppress(Exception):
-        adapter = sys.modules["pydantic"].TypeAdapter(field.rebuild_annotation())
-        return adapter.validate_python(default)
-    return default
 
 
 def _resolved(kind: type, annotation: Any) -> Any:
