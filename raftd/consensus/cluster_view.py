@@ -408,7 +408,7 @@ class ClusterView:
 
     def expired_error(self, timeout: float, now: float) -> AdminError:
         """Return the refusal of a request that no leader has received within its timeout."""
-        error, leader = self.no_leader_error(), self.facts().leader
+        error, leader = self.no_leader_error(), self._raft.leader_id
         is_linked = leader == self.id or (leader and self.reachable(leader))
         heartbeat = self._context.config.heartbeat  # Less is too short to doubt the leader.
         if error.code == Code.NO_LEADER and is_linked:

@@ -354,16 +354,22 @@ def keep_longer_logs(node_id: int) -> str:
     )
 
 
+def _election_waits(incomplete: list[int], awaited: list[int], advice: str) -> Problem:
+    return Problem(
+        Cause.LOG_INCOMPLETE,
+        State.UNHEALTHY,
+        "no leader is elected: "
+        + ", ".join(f"node {voter} {INCOMPLETE}" for voter in incomplete)
+        + "; the only copy may be on "
+        + ", ".join(f"node {voter}" for voter in awaited),
+        advice,
+    )
+
+
 def _waits_for_all_voters(facts: Facts) -> Problem | None:
     """Return a reason if every connected majority needs a member whose log is incomplete."""
     if longer := [k for k in facts.longer_logs if k not in facts.missing]:
-        return Problem(
-            Cause.LOG_INCOMPLETE,
-            State.UNHEALTHY,
-            f"no leader is elected: node {facts.node_id} {INCOMPLETE}; the only copy may be on "
-            + ", ".join(f"node {k}" for k in longer),
-            keep_longer_logs(facts.node_id),
-        )
+        return _election_waits([facts.node_id], longer, keep_longer_logs(facts.node_id))
     incomplete = set(facts.incomplete)
     connected = member_ids(facts.config) - facts.missing.keys()  # A forced Begin names others too.
     for voters, up in _majorities(facts):
@@ -371,13 +377,9 @@ def _waits_for_all_voters(facts: Facts) -> Problem | None:
         absent = absent or [k for k in facts.lost_voters if len(voters) == 1 or k not in connected]
         if absent and len({*up} - incomplete) < majority(len(voters)):
             restricted = [voter for voter in up if voter in incomplete]
-            return Problem(
-                Cause.LOG_INCOMPLETE,
-                State.UNHEALTHY,
-                "no leader is elected: "
-                + ", ".join(f"node {voter} {INCOMPLETE}" for voter in restricted)
-                + "; the only copy may be on "
-                + ", ".join(f"node {voter}" for voter in absent),
+            return _election_waits(
+                restricted,
+                absent,
                 "start all voters; only if one is lost permanently, accept the possible loss: stop "
                 "the nodes with such a log, remove incomplete.json from their data directories, "
                 "and start them again",
