@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine
 from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
 import uvloop
 
 from raftd.service import budget
@@ -92,12 +93,14 @@ def test_requests_that_wait_for_their_share_of_the_time_are_not_all_served_in_on
     run(waits())
 
 
-def test_a_short_request_does_not_wait_for_the_end_of_long_ones() -> None:
+def test_a_short_request_does_not_wait_for_the_end_of_long_ones(monkeypatch) -> None:
     ended: list[int] = []
+    now = [0.0]
+    monkeypatch.setattr(budget, "clock", lambda: now[0])
 
     async def work(steps: int) -> None:
         for _ in range(steps):
-            time.sleep(0.004)  # noqa: ASYNC251  (it works)
+            now[0] += 0.004
             await asyncio.sleep(0)
         ended.append(steps)
 
@@ -109,8 +112,14 @@ def test_a_short_request_does_not_wait_for_the_end_of_long_ones() -> None:
     run(waits())
 
 
-def test_no_requests_are_served_while_a_client_does_not_read_the_answers() -> None:
+@pytest.mark.parametrize("requests_in_round", [1, 5, 1000])
+def test_no_requests_are_served_while_a_client_does_not_read_the_answers(
+    monkeypatch, requests_in_round
+) -> None:
     served: list[int] = []
+    # The end of a round flushes the answers, so it decides how full the buffers get.
+    seconds = budget.ROUND_SECONDS / requests_in_round
+    monkeypatch.setattr(budget, "clock", lambda: len(served) * seconds)
 
     async def flood() -> None:
         def serve(caller: AdminConnection, request_id: int) -> None:
@@ -125,7 +134,8 @@ def test_no_requests_are_served_while_a_client_does_not_read_the_answers() -> No
             await asyncio.sleep(0)
         # Without the bytes in the kernel's buffer.
         assert transport.get_write_buffer_size() <= ADMIN_QUEUED_BYTES_MAX + 2 * len(ANSWER)
-        assert 16 <= len(served) <= 100
+        assert transport.get_write_buffer_size() > ADMIN_QUEUED_BYTES_MAX // 2
+        assert len(served) <= 100
         while len(served) < 1000:
             rest = node.send(rest) if rest else rest
             with contextlib.suppress(BlockingIOError):
