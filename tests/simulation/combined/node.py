@@ -23,6 +23,7 @@ from raftd.storage.incomplete import SIDE_INCOMPLETE
 from raftwire import kv
 from raftwire.errors import Code, HelloRefused
 from raftwire.proto.kv_pb2 import KvCommand
+from tests.harness.checkers import has_majority
 from tests.harness.cluster import World
 from tests.harness.disk import KEEP_ALL
 from tests.simulation.combined.transfers import SnapshotConnection
@@ -60,7 +61,8 @@ class _FallibleKv(KvMachine):
 
     def apply(self, context, command):
         node = self._host
-        if node.mistakes and (put := KvCommand.FromString(command).put).key:
+        put = node.mistakes and KvCommand.FromString(command).put
+        if put and put.key and node.world.admits_mistake(node.id, context.index):
             node.mistakes -= 1
             node.world.has_gone_wrong.add(node.id)
             mark = _MARK + b"%012d-%d" % (context.index, node.id)
@@ -281,6 +283,7 @@ class FullWorld(World):
     def __init__(self, settings, timeouts):
         self.has_gone_wrong = set()
         """The nodes whose state has ever been wrong."""
+        self._mistaken_at = {}  # For each entry, the nodes that have applied it wrongly.
         self.deleted = set()
         """The nodes that the operator has switched off for good."""
         self.probe_seconds = 0.0
@@ -301,6 +304,18 @@ class FullWorld(World):
             or node.mistakes
             or (node.wrong_since() if node.up else node.id in self.has_gone_wrong)
         }
+
+    def admits_mistake(self, node_id, index):
+        """Return whether a node may apply an entry wrongly, and note it.
+
+        Nodes may have become voters since their mistakes were drawn. If a majority made the same
+        one, it would outvote the sound members by design.
+        """
+        alike = {node_id, *self._mistaken_at.get(index, ())}
+        if len(alike) > 1 and has_majority(self.checker.conf.quorums(), alike):
+            return False
+        self._mistaken_at[index] = alike
+        return True
 
     def prepare(self, run, held_version, first_version):
         """Set what the first start of the nodes needs; before ``__init__``."""
