@@ -240,6 +240,7 @@ def make_plan(
             in_lines(
                 f"nodes {_ids(alive)} are a majority of the voters {_ids(newest.voters)}: start"
                 " them, and the cluster continues by itself with all the data that they have",
+                *_unless_stuck(reports),
                 REPLACE,
             )
         )
@@ -265,6 +266,19 @@ def make_plan(
         words=list(_explain(best, reports, lost, others, new_cluster_id.hex(), risks)),
         planned_ms=now_ms,
     )
+
+
+def _unless_stuck(reports: Sequence[Report]) -> Iterable[str]:
+    """Yield advice for an only old voter whose lost entries may be on nodes that cannot lead."""
+    for report in reports:
+        is_only_voter = (report.voters_outgoing or report.voters) == [report.node_id]
+        is_growing = bool(report.voters_outgoing or report.later_voters or report.conf_unapplied)
+        is_shorter = _log_end(report) < max(map(_log_end, reports))
+        if report.incomplete and is_only_voter and is_growing and is_shorter:
+            yield (
+                f"but node {report.node_id}, the only old voter, has lost the end of its log: if"
+                " they all run and elect no leader, plan again without its report"
+            )
 
 
 def _choose(reports: Sequence[Report], newest: Report, chosen: int, *, force: bool) -> Report:

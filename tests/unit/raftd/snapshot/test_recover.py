@@ -93,6 +93,17 @@ def test_an_incomplete_log_is_no_proof_that_nothing_is_lost() -> None:
             plan(*able)
 
 
+@pytest.mark.parametrize(
+    "growing", [{**of(1), "later_voters": [1, 2]}, {**of(1, 2), "voters_outgoing": [1]}]
+)
+def test_an_only_old_voter_that_has_lost_entries_is_left_out_of_the_next_plan(growing) -> None:
+    torn, longer = replace(report(1, incomplete=True), **growing), report(2, last=105)
+    longer = replace(longer, voters=torn.voters, voters_outgoing=torn.voters_outgoing)
+    with pytest.raises(RecoveryRefused, match=r"node 1, .* plan again without its report"):
+        plan(torn, longer)
+    assert plan(longer).last_index == 105
+
+
 def test_the_survivor_with_the_newest_log_is_chosen() -> None:
     five = of(1, 2, 3, 4, 5)
     later = report(2, last=95, term=4, runs=[[2, 1], [40, 2], [80, 3], [91, 4]], **five)
