@@ -306,13 +306,22 @@ class LostEntries:
         if kind in _VOTES:
             return message.reject or self._may_lead(self._context.id, own, self._enough)
         if kind in _REQUESTS:
-            end = _Place(message.log_term, message.index)
-            # Earlier releases send no reports, but their requests say where their logs end.
-            if message.from_ not in self._voters_of and self._has_space_for(message.from_):
-                self._ends[message.from_] = end
-            # The core rejects a log that ends before its own, and the candidate learns from that.
-            return end < own or self._may_lead(message.from_, end, self._enough)
+            return self._admits_request(message, own, self._enough)
         return True
+
+    def _admits_request(self, request: Message, own: _Place, enough: _Place) -> bool:
+        """Return whether the core may answer a candidate. A rejection carries the commit index."""
+        end = _Place(request.log_term, request.index)
+        # Earlier releases send no reports, but their requests say where their logs end.
+        if request.from_ not in self._voters_of and self._has_space_for(request.from_):
+            self._ends[request.from_] = end
+        if end < own or self._may_lead(request.from_, end, enough):
+            return True  # The core rejects a log that ends before its own.
+        if request.commit < self._raft.prs.config_index:
+            # The candidate still counts voters that have left, and those may never report here.
+            request.log_term = request.index = 0  # So that the core rejects it.
+            return True
+        return False
 
     def _withhold_commit(self, heartbeat: Message) -> None:
         """Take the commit index out of a heartbeat, unless that entry is surely the leader's.

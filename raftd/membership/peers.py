@@ -308,9 +308,12 @@ class Peers:
         named = () if self.node.raft.leader_id else self._config.peers
         connected = self.contacts.connected()
         links = self.book.links(state, self.loop.time(), {*connected, *named})
-        if self.node.cluster.turned_away:
-            # A removed node stops dialing, except to members that connect to it: such a member has
-            # lost the end of the change in a crash, and may need this node's vote.
+        cluster = self.node.cluster
+        # A removed node stops dialing, except to members that connect to it: such a member has
+        # lost the end of the change in a crash, and may need this node's vote. For that, an
+        # incomplete log needs the reports of the other removed voters too.
+        is_asked = not {*cluster.configuration().voters}.isdisjoint(connected)
+        if cluster.turned_away and not (is_asked and cluster.id in cluster.incomplete):
             links = {peer_id: links[peer_id] for peer_id in links.keys() & connected}
         self.outbound.set_peers(links)
 

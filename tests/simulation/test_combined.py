@@ -175,6 +175,18 @@ def test_the_old_nodes_may_be_deleted_as_soon_as_a_change_is_done(cluster, asked
 # -- Lost sectors ----------------------------------------------------------------------------------
 
 
+def withhold_commits(raft, beyond=0):
+    """Keep a node's commit index at ``beyond``, or as it is, whatever others say; return it."""
+    committed, step = beyond or raft.raft_log.committed, raft.step
+
+    def step_without_commit(message):
+        message.commit = min(message.commit, committed)
+        step(message)
+
+    raft.step = step_without_commit
+    return committed
+
+
 def lose_sector(run, node_id):
     node = run.world.nodes[node_id]
     cut_power(run, node, KEEP_ALL, torn=True)
@@ -230,17 +242,39 @@ def test_a_lost_growth_survives_on_a_node_that_does_not_know_that_it_votes(clust
     assert run.wait(5000.0, lambda: second.applied)
     first.note_end()
     assert run.wait(5000.0, lambda: 2 in first.raft.prs.voter_ids())
-    growth, step = first.raft.prs.config_index, second.raft.step
-
-    def step_without_commit(message):
-        message.commit = min(message.commit, growth - 1)
-        step(message)
-
-    second.raft.step = step_without_commit
+    growth = first.raft.prs.config_index
+    withhold_commits(second.raft, beyond=growth - 1)
     assert run.wait(1000.0, lambda: second.disk.platter.last >= growth)
     assert not second.raft.promotable()
     run.kill(2)
     lose_sector(run, 1)
+    run.mend_all()
+    assert run.serves(20_000.0)
+
+
+@pytest.mark.parametrize("knowing", [(), (3,), (2, 3)])
+def test_removed_nodes_with_torn_logs_help_voters_that_have_lost_the_removal(cluster, knowing):
+    run = cluster(delay_ms=10.0)
+    nodes = run.world.nodes
+    done(run, 1, kind=Change.BEGIN, voters=[1, 4], addrs={4: "host4"})
+    run.wait(2000.0)
+    for node_id in {2, 3, 4} - {*knowing}:
+        withhold_commits(nodes[node_id].raft)
+    ask(run.world, 1, 10.0, member_change=Change(kind=Change.FINALIZE))
+    assert run.wait(5000.0, lambda: nodes[4].engine.unapplied("FINALIZE"))
+    nodes[1].note_end()
+    assert run.wait(5000.0, lambda: nodes[1].raft.prs.removed)
+    run.wait(100.0)
+    for node_id in 2, 3, 4:
+        cut_power(run, nodes[node_id], KEEP_ALL, torn=True)
+    run.sever(apart([2], [3]))
+    run.wait(3000.0)
+    run.world.start(2)
+    run.world.start(3)
+    assert run.wait(10_000.0, lambda: all(nodes[i].engine.cluster.outside for i in (2, 3)))
+    assert run.wait(10_000.0, lambda: not (nodes[2].outbound.link(3) or nodes[3].outbound.link(2)))
+    lose_sector(run, 1)
+    heal(run)
     run.mend_all()
     assert run.serves(20_000.0)
 

@@ -21,6 +21,7 @@ from tests.simulation.test_combined import (
     done,
     heal,
     lose_sector,
+    withhold_commits,
 )
 
 __all__ = ["cluster"]
@@ -563,18 +564,6 @@ def test_a_voter_of_an_aborted_change_is_not_elected_without_a_lost_growth(clust
     assert not run.wait(10_000.0, run.world.leader)
     run.mend_all()
     assert run.serves(20_000.0)
-
-
-def withhold_commits(raft):
-    """Keep a node's commit index as it is, whatever its leader says; return it."""
-    committed, step = raft.raft_log.committed, raft.step
-
-    def step_without_commit(message):
-        message.commit = min(message.commit, committed)
-        step(message)
-
-    raft.step = step_without_commit
-    return committed
 
 
 def led_by_a_new_voter(cluster):
