@@ -62,7 +62,7 @@ class WatchService(HandlerGroup):
             position = page.next
             if not page.empty or pacer.due(position):
                 pacer.reported(position)
-                waits_next = isinstance(machine, KvMachine) and not page.more
+                more = page.more
                 birth_ms = applier.clock.birth_ms
                 replies = [pb.WatchReply(data=page.data, index=applier.index, birth_ms=birth_ms)]
                 large = len(page.data) > _FRAGMENT_BYTES_MAX
@@ -71,13 +71,17 @@ class WatchService(HandlerGroup):
                 del page  # It may be large, and the client slow.
                 while replies:
                     yield replies.pop(0)
-                if not waits_next:
+                if more or not isinstance(machine, KvMachine):
                     await asyncio.sleep(0)
+                    continue
+                if position != machine.revision + 1:  # Changes have come meanwhile.
+                    continue
             elif page.more:
                 await asyncio.sleep(0)
-            elif (removed := removed_error(self._member)) is not None:
+                continue
+            if (removed := removed_error(self._member)) is not None:
                 raise removed
-            elif isinstance(machine, KvMachine):
+            if isinstance(machine, KvMachine):
                 span = span or watched(watch)[1:]
                 position = await self._service.notifier.wait(
                     machine, span, position, reported=pacer.is_reported(position)
