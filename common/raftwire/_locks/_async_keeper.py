@@ -38,6 +38,13 @@ def _in_background(awaitable: Awaitable[T]) -> asyncio.Future[T]:
     return task
 
 
+class _Withdrawal(asyncio.Task[None]):
+    """It ends only by its own timeout: ``asyncio.run`` cancels all tasks, and waits for them."""
+
+    def cancel(self, msg: object = None) -> bool:
+        return False
+
+
 async def _despite_cancel(running: asyncio.Future[T]) -> T:
     try:
         return await asyncio.shield(running)
@@ -96,8 +103,9 @@ class AsyncKeeper(BaseKeeper):
         if not self.is_inherited:
             self._stop_renewing()
             with suppress(RuntimeError):  # The event loop is gone; the lease will expire.
-                asyncio.get_running_loop()
-                self._withdrawal = self._in_background(self.tenure.withdraw())
+                loop = asyncio.get_running_loop()
+                work = self._client._perform(self.tenure.withdraw(), Waits())
+                self._withdrawal = _in_background(_Withdrawal(work, loop=loop))
 
     async def withdrawn(self, error: BaseException) -> None:
         """Wait for the revocation that `abandon` has begun because of an exception."""
@@ -131,10 +139,7 @@ class AsyncKeeper(BaseKeeper):
 
     async def finish(self, steps: Steps[T]) -> T:
         """Run the last steps, even if this task is cancelled or the client closed meanwhile."""
-        return await _despite_cancel(self._in_background(steps))
-
-    def _in_background(self, steps: Steps[T]) -> asyncio.Future[T]:
-        return _in_background(self._client._perform(steps, Waits()))
+        return await _despite_cancel(_in_background(self._client._perform(steps, Waits())))
 
     def _task_ended(self, task: asyncio.Task[str]) -> None:
         """Notify the holder that the lease is lost, however the task has ended."""

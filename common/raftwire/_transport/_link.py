@@ -114,6 +114,7 @@ class AsyncConnection(asyncio.Protocol):
         # When the connection setup last made progress; 0: it has not begun.
         self._progress_at = 0.0
         self._dialing = self.loop.create_task(self._dial(unproven), name="raftwire connect")
+        self._dialing.add_done_callback(self._dial_ended)
         owner.wakers.add(self.close)  # Last, because an interrupt may leave the object incomplete.
 
     # ---- connecting ------------------------------------------------------------------------------
@@ -131,11 +132,12 @@ class AsyncConnection(asyncio.Protocol):
             self._unreachable = error
         except OSError as error:
             self._unreachable = cannot_connect(endpoint, error)
-        finally:
-            if self._transport is None:
-                self.channel.closed = True
-                self._owner.wakers.discard(self.close)
-                self._changed()
+
+    def _dial_ended(self, dialing: asyncio.Task[None]) -> None:
+        # Not in a `finally`, which a task skips if it is cancelled before its first step. After a
+        # late cancellation, uvloop closes the transport without calling `connection_lost`.
+        if self._transport is None or dialing.cancelled():
+            self.close()
 
     async def _dial_tcp(self, url: Url, unproven: bool) -> socket.socket:
         addresses = numeric_addresses(url) or await self.loop.run_in_executor(None, resolve, url)

@@ -1,4 +1,4 @@
-"""One AsyncClient in the event loops of several threads."""
+"""One AsyncClient in the event loops of several threads, and at the end of a loop."""
 
 import asyncio
 import gc
@@ -8,6 +8,7 @@ import psutil
 import pytest
 
 from raftwire import AsyncClient, Code
+from raftwire._locks import _lease
 from tests.harness.loops import run_in_uvloop
 from tests.harness.processes import DEADLINE, wait_for
 
@@ -57,3 +58,27 @@ def test_closing_ends_the_waits_of_every_loop(single):
         asyncio.run(client.aclose())
         assert {wait.exception(DEADLINE).code for wait in waits} == {Code.CANCELLED}
     assert asyncio.run(client.status()).id == 1
+
+
+@pytest.mark.parametrize("run", [asyncio.run, run_in_uvloop], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("closes", [False, True], ids=["open", "closed"])
+def test_a_waiter_that_is_cancelled_as_the_loop_ends_leaves_no_claim(
+    single, client, monkeypatch, run, closes
+):
+    monkeypatch.setattr(_lease, "_WITHDRAW_S", DEADLINE)
+    waiter, name = AsyncClient(single, timeout=DEADLINE), f"{run.__name__}-{closes}"
+
+    async def main(turns):
+        async with waiter.kv.watch(name, prefix=True) as claims:
+            waiting = asyncio.create_task(waiter.lock(name, ttl=600).acquire())
+            await anext(claims)
+        waiting.cancel()
+        if closes:
+            await waiter.aclose()
+        for _ in range(turns):
+            await asyncio.sleep(0)
+
+    with client.lock(name, ttl=600):
+        for turns in range(6):
+            run(main(turns))
+            assert len(client.contenders(name)) == 1
