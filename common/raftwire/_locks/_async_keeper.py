@@ -147,6 +147,10 @@ class AsyncKeeper(BaseKeeper):
         if self.ended or self.abandoned:
             return
         if task.cancelled():
+            block = self._block
+            if block is not None and not block.done() and block.cancelling() > self._cancelling:
+                self.start()  # All tasks were cancelled, and the block's cleanup needs the lease.
+                return
             self.reason = "the task that renews the lease was cancelled"
         elif error is not None:
             self.reason = f"the task that renews the lease failed with {error!r}"

@@ -82,3 +82,25 @@ def test_a_waiter_that_is_cancelled_as_the_loop_ends_leaves_no_claim(
         for turns in range(6):
             run(main(turns))
             assert len(client.contenders(name)) == 1
+
+
+def test_a_holder_cleans_up_under_its_lock_when_the_loop_ends(single, client):
+    holder, seen = AsyncClient(single, timeout=DEADLINE), []
+
+    async def work(entered):
+        async with holder.lock("cleanup", ttl=600, on_lost=lambda: seen.append("lost")) as lock:
+            try:
+                entered.set()
+                await asyncio.Future()
+            finally:
+                await holder.kv.put("checkpoint", "7", fence=lock)
+                seen.append(lock.locked())
+
+    async def main():
+        working = asyncio.create_task(work(entered := asyncio.Event()))
+        await entered.wait()
+        return working
+
+    assert asyncio.run(main()).cancelled()
+    assert seen == [True]
+    assert client.holder("cleanup") is None
