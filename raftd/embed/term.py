@@ -1,11 +1,12 @@
 """A term in which an embedded node leads."""
 
 import asyncio
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import Any, Self
 
 
@@ -14,6 +15,7 @@ class _Block:
     """An ``async with term`` that a task is in."""
 
     task: "asyncio.Task[Any]"
+    frame: FrameType
     cancelling: int
     cancelled: bool = False
 
@@ -74,7 +76,7 @@ class Term(int):
     async def __aenter__(self) -> Self:
         task = asyncio.current_task()
         assert task is not None
-        self._blocks.append(block := _Block(task, task.cancelling()))
+        self._blocks.append(block := _Block(task, sys._getframe(1), task.cancelling()))
         if self.ended.is_set():
             task.get_loop().call_soon(self._cancel, block)
         return self
@@ -83,8 +85,10 @@ class Term(int):
         self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
     ) -> bool:
         """Suppress the cancellation that the end of the term has caused, and no other."""
-        task = asyncio.current_task()
-        block = next(each for each in reversed(self._blocks) if each.task is task)
+        task, frame = asyncio.current_task(), sys._getframe(1)
+        # Another task may close a generator, and an AsyncExitStack leaves from another frame.
+        in_frame = [each for each in self._blocks if each.frame is frame]
+        block = (in_frame or [each for each in self._blocks if each.task is task])[-1]
         self._blocks = [each for each in self._blocks if each is not block]
         self._leave(error)
         # As `asyncio.timeout`: another cancellation at the same time is not swallowed.

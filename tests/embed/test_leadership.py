@@ -94,3 +94,26 @@ def test_a_job_resigns_from_inside_its_block(tmp_path):
         return False
 
     assert asyncio.run(main())
+
+
+def test_another_task_closes_a_generator_inside_a_term(start):
+    term = next(start().node(1).leadership())
+
+    async def rows():
+        async with term:
+            yield
+
+    async def job(generator, closed):
+        async with term:
+            await asyncio.create_task(generator.aclose())
+            closed.set()
+            await asyncio.Future()
+
+    async def main():
+        await anext(generator := rows())
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(job(generator, closed := asyncio.Event()))
+            await closed.wait()
+            term.resign()  # It ends the job, and must not cancel this task.
+
+    asyncio.run(main())
