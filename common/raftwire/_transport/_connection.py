@@ -250,7 +250,13 @@ def _look_up(url: Url, deadline: float, waits: Waits) -> list[Address]:
         finally:
             done.set()
 
-    start_thread(Thread(target=run, name=f"resolve {url.host}", daemon=True))
+    try:
+        start_thread(Thread(target=run, name=f"resolve {url.host}", daemon=True))
+    except RuntimeError as error:
+        # Python 3.12 may refuse in an `atexit` handler. Only the text tells that from an interrupt.
+        if "interpreter shutdown" not in str(error):
+            raise
+        return resolve(url)
     waits.sleep(min(deadline - monotonic(), _WAIT_MAX_S), done)
     if not result:
         raise socket.gaierror(socket.EAI_AGAIN, "the resolver did not answer in time")

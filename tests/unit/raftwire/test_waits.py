@@ -1,5 +1,6 @@
 """Every wait of the clients can be ended from another thread or task."""
 
+import _thread
 import asyncio
 import socket
 import threading
@@ -122,3 +123,16 @@ def test_a_resolver_that_hangs_does_not_outlast_the_timeout(kind, monkeypatch):
     with pytest.raises(AdminError, match="CONNECT"):
         client.status() if kind is Client else asyncio.run(ask(client))
     over.set()
+
+
+def test_a_name_is_resolved_where_no_thread_can_start(monkeypatch):
+    def refuse(*_):
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    monkeypatch.setattr(_thread, "start_new_thread", refuse)
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        client = Client(f"http://localhost:{unused.getsockname()[1]}", retries=False)
+        with pytest.raises(AdminError) as raised:
+            client.kv.get("k")
+    assert raised.value.code == Code.CONNECT
