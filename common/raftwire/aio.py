@@ -309,6 +309,9 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
         except AdminError:
             if client_waits.ended or not waits.ended:
                 raise
+        except BaseException as error:
+            stream.interrupted = not isinstance(error, GeneratorExit)
+            raise
         finally:
             waits.detach()
 

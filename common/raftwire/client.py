@@ -418,6 +418,9 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         except AdminError:
             if client_waits.ended or not waits.ended:
                 raise
+        except BaseException as error:
+            stream.interrupted = not isinstance(error, GeneratorExit)
+            raise
         finally:
             waits.detach()
 

@@ -23,6 +23,19 @@ from raftwire.proto import admin_pb2 as pb
 T = TypeVar("T")
 
 
+def _check_not_interrupted(stream: Stream[Any], waits: Waits) -> None:
+    """Raise CANCELLED if the iteration was cut short and not closed: it would look complete."""
+    if stream.interrupted and not waits.ended:
+        revision = stream.revision if stream.endless else 0
+        where = f"; a watch continues with start_revision={revision + 1}" if revision else ""
+        raise AdminError(
+            Code.CANCELLED,
+            "an earlier read of this iteration was cancelled or interrupted, which has ended it",
+            hint=f"make the call again{where}",
+            details={"revision": revision} if revision else None,
+        )
+
+
 class Items(Iterator[T]):
     """An iterator over the items of a stream. To end it early, call ``close()`` or drop it.
 
@@ -42,9 +55,11 @@ class Items(Iterator[T]):
         self._items = items
 
     def __iter__(self) -> Iterator[T]:
+        _check_not_interrupted(self._stream, self._waits)
         return self._items
 
     def __next__(self) -> T:
+        _check_not_interrupted(self._stream, self._waits)
         return next(self._items)
 
     @property
@@ -94,9 +109,10 @@ class AsyncItems(AsyncIterator[T]):
         self._items = items
 
     def __aiter__(self) -> AsyncIterator[T]:
-        return self._items
+        return self
 
     async def __anext__(self) -> T:
+        _check_not_interrupted(self._stream, self._waits)
         return await anext(self._items)
 
     @property

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from raftwire import AdminError, AsyncClient, Client
+from raftwire import AdminError, AsyncClient, Client, Code
+from raftwire._transport._connection import Connection
 from raftwire._transport._waits import Waits
 from raftwire.streams import Items
 from tests.harness.processes import DEADLINE
@@ -60,3 +61,38 @@ def test_a_failed_start_and_the_first_use_share_one_timeout(short_dir, monkeypat
         with pytest.raises(AdminError, match="no such socket"):
             use(changes)
         assert now - began - idle == pytest.approx(seconds, abs=2)
+
+
+@pytest.mark.parametrize("iterator", [aiter, lambda changes: changes], ids=["aiter", "itself"])
+def test_a_cancelled_watch_says_where_to_start_again(single, iterator):
+    async def main():
+        async with AsyncClient(single, timeout=DEADLINE) as client:
+            async with client.kv.watch("cancelled") as watch:
+                changes = iterator(watch)
+                with pytest.raises(TimeoutError):
+                    async with asyncio.timeout(0):
+                        await anext(changes)
+                await client.kv.put("cancelled", "missed")
+                with pytest.raises(AdminError) as raised:
+                    await anext(changes, None)
+            assert await anext(changes, None) is None
+            revision = int(raised.value.details["revision"])
+            return await anext(client.kv.watch("cancelled", start_revision=revision + 1))
+
+    assert asyncio.run(main()).kv.value == b"missed"
+
+
+@pytest.mark.parametrize("use", [next, list])
+@pytest.mark.parametrize("kind", ["watch", "range"])
+def test_an_interrupted_iteration_must_start_again(client, monkeypatch, kind, use):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    with getattr(client.kv, kind)("interrupted") as items:
+        monkeypatch.setattr(Connection, "read", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            use(items)
+        with pytest.raises(AdminError) as raised:
+            use(items)
+    assert raised.value.code == Code.CANCELLED
+    assert list(items) == []
