@@ -46,12 +46,11 @@ def test_the_cleanup_of_an_async_generator_still_has_the_lock(start):
     client, holders = raftwire.AsyncClient(start().socket(1)), []
 
     async def rows(cycle):
-        async with client.lock("job"):
+        async with client.lock("job") as lock:
             try:
                 yield
             finally:
-                await asyncio.sleep(0.2)
-                holders.append(await client.holder("job"))
+                holders.append(await client.holder("job") and lock.locked())
 
     async def main():
         cycle = []
