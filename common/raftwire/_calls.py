@@ -110,8 +110,10 @@ class Stream(ABC, Generic[T]):
     def trail_ahead_of(self, response: Response) -> Trail | None:
         """Return the trail, if it must be checked before the watch goes on at this member."""
         trail = self.trail
-        is_ahead = trail and response.HasField("watch") and trail.is_ahead_of(response.watch)
-        return trail if is_ahead else None
+        if trail is None or response.watch.index >= trail.index:
+            return None
+        # The member lags or has other data; `Trail.check_end` tells which.
+        return trail if response.HasField("watch") else None
 
     def recovers(self, error: AdminError) -> bool:
         """Return whether the stream continues after an error, with another ``call``."""

@@ -21,32 +21,33 @@ class Trail:
     """The history that the replies of a stream have come from. A restore continues it."""
 
     def __init__(self) -> None:
-        self._index = 0
+        self.index = 0  # The highest of all replies.
         self._birth_ms = 0
 
     def noting(self, convert: Callable[[Any], T]) -> Callable[[Any], T]:
-        """Return a function that converts a reply after `note` has accepted it."""
-        return lambda reply: convert(self.note(reply))
+        """Return a ``convert`` that raises CLUSTER_MISMATCH for a reply of another history."""
 
-    def note(self, reply: QueryReply | WatchReply) -> QueryReply | WatchReply:
-        """Return a reply; raise CLUSTER_MISMATCH if it is of another history."""
+        def note(reply: QueryReply | WatchReply) -> T:
+            if reply.birth_ms != self._birth_ms:
+                self._note_birth(reply.birth_ms)
+            if (index := reply.index) >= self.index:
+                self.index = index
+            elif isinstance(reply, QueryReply):  # It is linearizable, so its member does not lag.
+                self.check_end(index)
+            return convert(reply)
+
+        return note
+
+    def _note_birth(self, birth_ms: int) -> None:
         if self._birth_ms <= _NOT_BEGUN:
-            self._birth_ms = reply.birth_ms
-        elif reply.birth_ms not in (0, self._birth_ms):
+            self._birth_ms = birth_ms
+        elif birth_ms:
             raise _made_anew("its data has another origin")
-        if isinstance(reply, QueryReply):  # It is linearizable, so its member does not lag.
-            self.check_end(reply.index)
-        self._index = max(self._index, reply.index)
-        return reply
-
-    def is_ahead_of(self, reply: WatchReply) -> bool:
-        """Return whether a member lags or has other data; `check_end` tells which."""
-        return reply.index < self._index
 
     def check_end(self, index: int) -> None:
         """Raise CLUSTER_MISMATCH unless the cluster's read index covers all earlier replies."""
-        if index < self._index:
-            raise _made_anew(f"its log ends at index {index}, and had reached {self._index}")
+        if index < self.index:
+            raise _made_anew(f"its log ends at index {index}, and had reached {self.index}")
 
 
 def _made_anew(evidence: str) -> AdminError:
