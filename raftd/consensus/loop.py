@@ -308,7 +308,7 @@ class RaftLoop(NodeContext):
                     await self.changed()
         return condition()
 
-    def call(self, action: Callable[[], None]) -> None:
+    def call(self, action: Callable[[], object]) -> None:
         """Call the core and schedule a turn for the result; the core's errors are passed on."""
         if self.failed:
             raise AdminError(Code.SHUTTING_DOWN, f"node {self.id} is stopping")

@@ -195,6 +195,20 @@ class LostEntries:
             own = max(own, rollback)  # The entries in between were never acknowledged.
         return sorted(peer_id for peer_id, end in self._ends.items() if end > own)
 
+    def risks_writes(self, term: int) -> bool:
+        """Return whether finishing a peer's Rollback of ``term`` here could discard lost writes."""
+        if not self.aborts_alone():
+            return False
+        return bool(self.longer_logs() or self._possible_holders(term) - self._ends.keys())
+
+    def _possible_holders(self, term: int) -> set[int]:
+        """Return the peers whose logs the only old voter compares with a Rollback of ``term``.
+
+        Absent voters count only if a later leader may have overruled it, and taken writes.
+        """
+        voters = self._voters() | self._raft.prs.voter_ids() if term < self._lost_term else ()
+        return {*voters, *self._ends} - {self._context.id}
+
     @contextmanager
     def without_new_voters(self) -> Iterator[None]:
         """Let the old voters decide this node's election alone, because it will roll back."""
@@ -362,6 +376,8 @@ class LostEntries:
             return True
         # The dropped entries may have changed the voters, so those of the candidate count.
         voters = self._voters_of.get(candidate) or self._voters()
+        if voters == {self._context.id} and candidate not in voters:  # It has a stranded Rollback.
+            voters = self._possible_holders(end.term)
         if (growth := self._lost_growth()) and end < growth:  # The candidate lacks it too.
             voters = voters.union(self._lost_voters())
         others = voters - {candidate, self._context.id}

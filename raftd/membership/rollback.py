@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import random
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
@@ -89,32 +89,53 @@ async def _require_no_longer_log(node: RaftLoop, deadline: float) -> None:
 class StrandedRollback:
     """Finishes an abort whose entry only new voters hold.
 
-    Those count by the old voters alone, so they cannot be elected, and their longer logs refuse
-    every old voter that still needs their votes.
+    Those count by the old voters alone, so they do not campaign, and their longer logs refuse
+    every old voter that still needs their votes. An old voter therefore campaigns for the rollback.
+    One with an incomplete log may have to wait for their entries; then a new voter campaigns.
     """
 
     def __init__(self, node: RaftLoop) -> None:
         self._node = node
         self._next_at = 0.0
 
-    def heard(self, report: LogReport) -> None:
+    def heard(self, peer_id: int, report: LogReport) -> None:
         """Campaign for the rollback soon, if a member's report shows that only that can help."""
+        node, old = self._node, self._node.raft.prs.configuration.voters
+        if report.rollback_index and node.id in old:
+            self._soon(partial(self._campaign, report.rollback_term, report.rollback_index))
+        # Release 0.3.0 reports no last index, and would vote without the other new voters' reports.
+        elif report.incomplete and report.last_index and peer_id in old and self._is_stranded():
+            self._soon(self._campaign_as_new_voter)
+
+    def _soon(self, campaign: Callable[[], None]) -> None:
         node, now = self._node, self._node.loop.time()
-        if report.rollback_index and now >= self._next_at:
+        if now >= self._next_at:
             self._next_at = now + node.election_timeout
-            # The old voters all get this report at the same moment.
+            # The voters all get a report at the same moment.
             pause = random.uniform(0.0, 0.5) * node.election_timeout  # noqa: S311
-            node.loop.call_at(
-                now + pause, partial(self._campaign, report.rollback_term, report.rollback_index)
-            )
+            node.loop.call_at(now + pause, campaign)
+
+    def _is_leaderless(self) -> bool:
+        node = self._node
+        has_waited = node.loop.time() > node.leader_heard + 2 * node.election_timeout
+        return has_waited and not node.cluster.leader
+
+    def _is_stranded(self) -> bool:
+        node = self._node
+        is_new = node.id not in node.raft.prs.configuration.voters and not node.cluster.outside
+        return is_new and bool(node.unapplied("ROLLBACK"))
+
+    def _campaign_as_new_voter(self) -> None:
+        node, raft = self._node, self._node.raft
+        if self._is_stranded() and self._is_leaderless() and raft.ticks >= raft.lease_granted_until:
+            with contextlib.suppress(AdminError):
+                node.call(lambda: raft.hup(rollback=True))
 
     def _campaign(self, term: int, index: int) -> None:
         node, log = self._node, self._node.raft.raft_log
-        leaderless = node.loop.time() > node.leader_heard + 2 * node.election_timeout
         # Otherwise a later leader has decided against that entry.
         is_newest = (term, index) > (log.last_term(), log.last_index())
-        loses_writes = node.lost_entries.aborts_alone() and node.lost_entries.longer_logs()
-        if leaderless and is_newest and not (node.cluster.leader or loses_writes):
+        if self._is_leaderless() and is_newest and not node.lost_entries.risks_writes(term):
             with contextlib.suppress(ConfChangeError, AdminError):
                 node.campaign_for_rollback()
 

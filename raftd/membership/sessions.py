@@ -126,7 +126,7 @@ class PeerSession(Session):
     def _log_report(self, report: LogReport) -> None:
         self._peers.node.lost_entries.heard(self._peer_id, report)
         if self._peer_id in self._peers.node.raft.prs.progress:
-            self._peers.stranded_rollback.heard(report)
+            self._peers.stranded_rollback.heard(self._peer_id, report)
 
     def _lease_promise(self, promise: LeasePromise) -> None:
         if self._contact.connection is not None:

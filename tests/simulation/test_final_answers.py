@@ -591,8 +591,7 @@ def test_a_stranded_rollback_does_not_discard_a_write_that_the_old_voter_has_los
     lose_sector(run, 1)
     heal(run)
     run.mend_all()
-    assert not run.wait(15_000.0, run.world.leader)
-    assert "with the other nodes alone" in change(run, 1, kind=Change.ABORT).error.hint
+    assert run.serves(15_000.0)  # The checker requires all committed entries of each leader.
 
 
 def test_a_stranded_rollback_is_finished_in_spite_of_an_unacknowledged_write(cluster):
@@ -618,7 +617,7 @@ def test_the_stranded_rollback_of_a_new_leader_keeps_the_writes_of_the_last_one(
     run.kill(1)
     strand_rollback(run, 2)
     run.mend_all()
-    assert not run.wait(15_000.0, run.world.leader)
+    assert run.serves(15_000.0)
 
 
 def test_a_short_timeout_does_not_let_an_abort_skip_the_reports(cluster):
@@ -650,3 +649,48 @@ def test_a_learner_does_not_commit_a_lost_growth_that_no_voter_has(cluster):
     run.world.start(1)
     run.wait(5000.0)
     assert learner.raft_log.committed == committed
+
+
+@pytest.mark.parametrize("is_learner", [False, True])
+def test_a_stranded_rollback_is_finished_after_an_inherited_unacknowledged_write(
+    cluster, is_learner
+):
+    run = cluster(1)
+    nodes = run.world.nodes
+    if is_learner:
+        done(run, 1, kind=Change.ADD_LEARNER, id=2, addr="host2")
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2], addrs={2: "host2"}, unsafe=True)
+    run.wait(2000.0)
+    run.request(1, 3.0, transfer_leader={"id": 2})
+    assert run.serves(3000.0)
+    run.kill(1)
+    nodes[2].engine.call(lambda: nodes[2].engine.raw.propose(b"", b""))
+    assert run.wait(10_000.0, lambda: not run.world.leader())
+    run.world.start(1)
+    assert run.wait(10_000.0, nodes[2].raft.is_leader)
+    cut_power(run, nodes[1], KEEP_ALL, torn=True)
+    strand_rollback(run, 2)
+    run.mend_all()
+    assert run.serves(15_000.0)
+    assert run.world.checker.conf.quorums() == ({1},)
+
+
+def test_an_overruled_rollback_does_not_discard_the_writes_of_the_next_leader(cluster):
+    run = led_by_a_new_voter(cluster)
+    nodes, term = run.world.nodes, run.world.nodes[4].raft.term
+    run.sever(apart([4], [1, 5, 6]))
+    nodes[1].raft.promotable = lambda: False  # So that a new voter leads next.
+    ask(run.world, 4, 1.0, member_change=Change(kind=Change.ABORT))
+    assert run.wait(10_000.0, lambda: nodes[1].disk.platter.term > term)
+    nodes[1].note_end()
+    assert nodes[4].engine.unapplied("ROLLBACK")
+    run.wait(3000.0)
+    assert run.serves(10_000.0)
+    run.kill(5)
+    run.kill(6)
+    lose_sector(run, 1)
+    heal(run)
+    run.mend_all(but=[5, 6])
+    assert not run.wait(15_000.0, run.world.leader)
+    run.mend_all()
+    assert run.serves(20_000.0)
