@@ -46,6 +46,11 @@ _REMOVED_DIFFERING_ADVICE: Final = (
     "directory, and follow raftctl-repair(1)"
 )
 
+_START_ALL: Final = (
+    "start all voters; only if one is lost permanently, accept the possible loss: stop the nodes "
+    "with such a log, remove incomplete.json from their data directories, and start them again"
+)
+
 
 @dataclass(frozen=True, slots=True)
 class Health:
@@ -354,7 +359,8 @@ def keep_longer_logs(node_id: int) -> str:
     )
 
 
-def _election_waits(incomplete: list[int], awaited: list[int], advice: str) -> Problem:
+def election_waits(incomplete: list[int], awaited: list[int], advice: str = _START_ALL) -> Problem:
+    """Return the problem that voters with incomplete logs wait for the ``awaited`` nodes."""
     return Problem(
         Cause.LOG_INCOMPLETE,
         State.UNHEALTHY,
@@ -369,7 +375,7 @@ def _election_waits(incomplete: list[int], awaited: list[int], advice: str) -> P
 def _waits_for_all_voters(facts: Facts) -> Problem | None:
     """Return a reason if every connected majority needs a member whose log is incomplete."""
     if longer := [k for k in facts.longer_logs if k not in facts.missing]:
-        return _election_waits([facts.node_id], longer, keep_longer_logs(facts.node_id))
+        return election_waits([facts.node_id], longer, keep_longer_logs(facts.node_id))
     incomplete = set(facts.incomplete)
     connected = member_ids(facts.config) - facts.missing.keys()  # A forced Begin names others too.
     for voters, up in _majorities(facts):
@@ -377,13 +383,7 @@ def _waits_for_all_voters(facts: Facts) -> Problem | None:
         absent = absent or [k for k in facts.lost_voters if len(voters) == 1 or k not in connected]
         if absent and len({*up} - incomplete) < majority(len(voters)):
             restricted = [voter for voter in up if voter in incomplete]
-            return _election_waits(
-                restricted,
-                absent,
-                "start all voters; only if one is lost permanently, accept the possible loss: stop "
-                "the nodes with such a log, remove incomplete.json from their data directories, "
-                "and start them again",
-            )
+            return election_waits(restricted, absent)
     return None
 
 

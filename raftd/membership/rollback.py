@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, majority
-from raftd.consensus.health import keep_longer_logs
+from raftd.consensus.health import election_waits, keep_longer_logs
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.tolerance import INCOMPLETE
 from raftd.membership.reach import unreachable_lines
@@ -71,6 +71,8 @@ async def _require_no_longer_log(node: RaftLoop, deadline: float) -> None:
     if await node.until(lambda: bool(node.cluster.leader), reported_at):
         return
     if longer := node.lost_entries.longer_logs():
+        if not any(map(node.cluster.reachable, longer)):
+            raise _waits_for_absent([node.id], longer)
         raise AdminError(
             Code.CAMPAIGN_LOST,
             f"node {node.id}, the only old voter, {INCOMPLETE}, and node {ids_in_words(longer)} "
@@ -140,9 +142,18 @@ class StrandedRollback:
                 node.campaign_for_rollback()
 
 
+def _waits_for_absent(incomplete: Collection[int], absent: Collection[int]) -> AdminError:
+    problem = election_waits(sorted(incomplete), sorted(absent))
+    return AdminError(Code.CAMPAIGN_LOST, problem.text, hint=problem.advice)
+
+
 def _not_elected(node: RaftLoop, old: Collection[int]) -> AdminError:
     missing = {k: why for k, why in node.cluster.missing().items() if k in old}
-    others = ids_in_words({*old} - missing.keys() - {node.id})
+    running, incomplete = {*old} - missing.keys(), node.cluster.incomplete
+    absent = {*missing, *(k for k in node.cluster.lost_voters if not node.cluster.reachable(k))}
+    if absent and len(running - incomplete) < majority(len(old)) <= len(running):
+        return _waits_for_absent(running & incomplete, absent)
+    others = ids_in_words(running - {node.id})
     return AdminError(
         Code.CAMPAIGN_LOST,
         in_lines(

@@ -1,0 +1,62 @@
+"""An abort that fails because of an incomplete log gives advice that works."""
+
+import pytest
+
+from raftd.storage.incomplete import SIDE_INCOMPLETE
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.harness.disk import KEEP_ALL
+from tests.simulation.combined.hosts import cut_power
+from tests.simulation.test_combined import MOVE, NEW, change, cluster, done, lose_sector
+from tests.simulation.test_final_answers import led_by_a_new_voter
+
+__all__ = ["cluster"]
+
+
+def follow_advice(run, awaited, *incomplete):
+    """Check that an abort names a dead node, and succeeds once the loss is accepted."""
+    run.wait(5000.0)
+    error = change(run, 1, 60.0, kind=Change.ABORT).error
+    assert f"the only copy may be on node {awaited}" in error.message
+    assert "remove incomplete.json" in error.hint
+    for node_id in incomplete:
+        run.kill(node_id)
+        run.world.nodes[node_id].kv.side_delete(SIDE_INCOMPLETE)
+        run.world.start(node_id)
+    done(run, 1, seconds=60.0, kind=Change.ABORT)
+
+
+@pytest.mark.parametrize("torn", [(1,), (2,), (1, 2)])
+def test_an_abort_names_the_old_voter_that_a_torn_log_waits_for(cluster, torn):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, **MOVE)
+    run.wait(2000.0)
+    for node in run.world.nodes.values():
+        cut_power(run, node, KEEP_ALL, torn=node.id in torn)
+    run.mend_all(but=[3, *NEW])
+    follow_advice(run, 3, *torn)
+
+
+def test_an_abort_names_the_voters_of_a_lost_finalize(cluster):
+    run = cluster(1)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2], addrs={2: "host2"})
+    run.wait(2000.0)
+    run.kill(2)
+    node = run.world.nodes[1]
+    node.note_end()
+    node.engine.call(node.engine.raw.propose_finalize)
+    run.wait(100.0)
+    lose_sector(run, 1)
+    run.mend_all(but=[2])
+    follow_advice(run, 2, 1)
+
+
+def test_an_abort_advises_no_recovery_from_a_longer_log_that_is_gone(cluster):
+    run = led_by_a_new_voter(cluster)
+    cut_power(run, run.world.nodes[1], KEEP_ALL, torn=True)
+    assert not run.serves(50.0)
+    for node_id in NEW:
+        run.kill(node_id)
+    run.mend_all(but=[5, 6])
+    assert run.wait(10_000.0, run.world.nodes[1].engine.lost_entries.longer_logs)
+    run.kill(4)
+    follow_advice(run, 4, 1)
