@@ -80,6 +80,8 @@ def test_an_abort_names_the_old_voter_that_it_waits_for() -> None:
 def test_health_names_the_voters_of_a_forced_begin() -> None:
     with Cluster(3) as cluster:
         crash_with_begin(cluster)
+        for node_id in 4, 5, 6:
+            cluster[node_id].kill()  # Their reports would end the wait.
         start_incomplete(cluster, 1, 2, 3)
         wait_for("the cause", lambda: "may be on node 4" in ctl(cluster, 1, "health").out, 10.0)
 
