@@ -344,6 +344,7 @@ class NodeView:
         "conf_index",
         "confs",
         "lead_term",
+        "loaded_at",
         "matched",
         "progress_states",
         "promised_term",
@@ -361,7 +362,7 @@ class NodeView:
         self.terms: list[int] = [0]
         self.confs: list[tuple[int, str]] = []
         self.committed = 0
-        self.applied = 0
+        self.applied = self.loaded_at = 0
         self.term = 0
         self.state = StateRole.Follower
         self.transferee = 0
@@ -420,6 +421,8 @@ class Checker:
         self.nodes: dict[int, SimNode] = {}
         self.views: dict[int, NodeView] = {}
         self.leaders: dict[int, int] = {}
+        self.leader_loaded_at = 0
+        """The last entry that some leader had from its disk or a snapshot, and did not apply."""
         self.votes: dict[tuple[int, int], int] = {}
         # (index, term) -> chain: logs with the same entry are equal up to it.
         self._chains: dict[tuple[int, int], int] = {(1, 1): 1}
@@ -504,7 +507,7 @@ class Checker:
                 "which differs from the committed entries",
             )
         view.term = raft.term
-        view.applied = applied
+        view.applied = view.loaded_at = applied
         if applied:
             view.conf_index, view.conf = self.conf_at(applied)
             self._compare_conf(node.id, view, raft.prs.to_conf_state())
@@ -679,6 +682,7 @@ class Checker:
         raft = node.raft
         term = raft.term
         view.lead_term = term
+        self.leader_loaded_at = max(self.leader_loaded_at, view.loaded_at)
         view.matched = {}
         other = self.leaders.setdefault(term, node.id)
         if other != node.id:
@@ -922,7 +926,7 @@ class Checker:
     def snapshot_installed(self, node: SimNode, index: int, state: ConfState) -> None:
         """Check a node that has installed a snapshot at `index`."""
         view = self.views[node.id]
-        view.applied = index
+        view.applied = view.loaded_at = index
         view.committed = max(view.committed, index)
         view.conf_index, view.conf = self.conf_at(index)
         self._compare_conf(node.id, view, state)

@@ -19,7 +19,7 @@ outcome claims nothing. The checks, by their ids:
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from raftd.storage.entry_text import change_in_words
 from raftwire.errors import Code, Outcome
@@ -82,6 +82,9 @@ class AnswerChecker:
         words, states = change_in_words(sent.command), self._states[sent.first :]
         if error is None:
             reply = answer.response.member_change
+            if self._admits_unknown_role(sent.command, reply):
+                gone = {sent.command.id}
+                states = [replace(one, removed_voters=one.removed_voters - gone) for one in states]
             if not any(_is_done(sent.command, reply, state) for state in states):
                 told = "nothing to do" if reply.unchanged else "done"
                 raise self._run.violation("answer_done", f"{words}: {told}, which was never true")
@@ -91,6 +94,12 @@ class AnswerChecker:
                 raise self._run.violation("answer_refused", f"{words}: untrue: {error}")
             for position in range(sent.first + 1, sent.last + 1):
                 self._check_author(position)
+
+    def _admits_unknown_role(self, command, reply):
+        """Return whether a reply warns of a removed member's role, which a leader cannot know."""
+        loaded = (one for one in self._states if one.index <= self._checker.leader_loaded_at)
+        warns = any(f"if node {command.id} was a voter" in text for text in reply.warnings)
+        return reply.unchanged and warns and any(command.id in one.removed for one in loaded)
 
     def _check_step(self, before, state):
         plan, fault = state.plan, ""
@@ -137,9 +146,6 @@ def _is_done(command, reply, state):
     if command.kind == Change.ABORT:
         return state.is_idle() and state.last_end in _GIVEN_UP
     if reply.unchanged:
-        # The role of a removed member is not stored, and this answer says that it is unknown.
-        if any(f"if node {command.id} was a voter" in warning for warning in reply.warnings):
-            return command.id in state.removed and command.new_id in state.conf.learners
         return state.satisfies(command) and not state.is_about_to_undo(command)
     if command.no_wait and (not state.is_idle() or command.id in state.conf.marked):
         return True

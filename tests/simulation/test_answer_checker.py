@@ -1,0 +1,36 @@
+"""The checker of answers does not take the daemon's word for what it cannot know."""
+
+import pytest
+
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.harness.checkers import Violation
+from tests.simulation.operating.commands import ask
+from tests.simulation.test_combined import REPLACE, cluster, done
+
+__all__ = ["cluster"]
+
+
+@pytest.fixture
+def run(cluster):
+    """Return a cluster with learner 4, which voter 3 has left."""
+    run = cluster()
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    done(run, 1, kind=Change.REMOVE, id=3)
+    assert run.serves(3000.0)
+    return run
+
+
+def test_a_warning_does_not_excuse_a_leader_that_has_applied_the_removal(run):
+    run.world.nodes[1].applier.left_as_learner.clear()
+    ask(run.world, 1, 10.0, member_change=Change(**REPLACE))
+    with pytest.raises(Violation, match="nothing to do"):
+        run.wait(3000.0)
+
+
+def test_a_restarted_leader_may_warn_that_it_does_not_know_the_role(run):
+    run.kill(1)
+    run.kill(2)
+    run.mend_all()
+    assert run.serves(15_000.0)
+    assert done(run, 1, **REPLACE).warnings
+    run.wait(100.0)  # A violation is raised after the answer.
