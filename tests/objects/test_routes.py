@@ -241,3 +241,18 @@ def test_a_read_does_not_fail_while_its_changes_are_examined(holding):
 
     table = {"a": Growing()}
     assert fresh(holding(_table=table), "self._table.setdefault('b', 1)") == 1
+
+
+def test_a_snapshot_keeps_what_a_setter_or_a_thread_has_changed(member):
+    class Tuned(Root):
+        level = property(None, lambda self, value: setattr(self, "_level", value))
+
+    down = []
+    probe = _in_a_thread(lambda: down.append(1))
+    one = member(lambda: Tuned(_level=0, _down=down, _own=probe), 4)
+    one.root.level = 3
+    one.root.read("self._down, self._own()")
+    probe()
+    one.install(one.checkpoint())
+    assert one.root._level == 3
+    assert one.root._down is down

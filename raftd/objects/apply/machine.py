@@ -27,7 +27,7 @@ from raftd.objects.state.base import VIEWS, Stateful, attributes_of
 from raftd.objects.state.caches import note_initial_caches
 from raftd.objects.state.captured import forget_unused, note_replaced
 from raftd.objects.state.private import note_initial_private
-from raftd.objects.state.publish import replace
+from raftd.objects.state.publish import empty_caches, replace
 from raftd.objects.state.shapes import SHAPES
 from raftd.objects.state.state import State
 from raftd.state_machine.interface import (
@@ -140,7 +140,9 @@ class ObjectMachine(StateMachine):
                     raise CannotApply(
                         f"this program cannot serve {self.name}: {why}; nothing was changed"
                     )
-            replace(state, tables, schemas, revision)
+            with state.lock:
+                replace(state, tables, schemas, revision)
+                empty_caches(state)
         else:
             self._executor = Executor(state, self.costs, record)
             self._publish_record(record, state.history.revision + 1)

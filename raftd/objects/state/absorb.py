@@ -18,7 +18,8 @@ from raftd.objects.state.base import (
     class_at,
     layout,
 )
-from raftd.objects.state.private import Fingerprint, belongs_to_process
+from raftd.objects.state.caches import left_by_reads
+from raftd.objects.state.private import Fingerprint, belongs_to_process, class_values
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
 
@@ -124,8 +125,15 @@ class _Collector:
     def _note_resets(self, instance: Stateful, scope: Scope, path: str) -> None:
         """Note the caches that the call has reset, as with ``self._total = None``."""
         stale = self._transaction.stale
+        state = self._state
+        kind: type = type(instance)
         for name in scope.assigned:
             if name[0] == "_":
+                stale.append((path, name))
+        # The call's copy lacks what reads have added, so ``clear()`` may not have changed it.
+        for name in scope.fetched | scope.assigned if state.untraced or state.handed_out else ():
+            is_filled = (path, name) in state.untraced or (path, name) in state.handed_out
+            if is_filled and (name[0] == "_" or name in class_values(kind)):
                 stale.append((path, name))
         if scope.invalidated:
             stale += [(path, name) for name in scope.invalidated & layout(type(instance)).caches]
@@ -230,11 +238,7 @@ class _Collector:
         recorded = shapes.recorded_names(state, path, marker)
         deleted = self._deleted_in(instance)
         # The program keeps its instance, with the caches of the object that was at this path.
-        self._transaction.stale += [
-            key
-            for key in list(state.untraced)
-            if key[0] == path and not ((trace := state.traces.get(key)) and trace.is_shared)
-        ]
+        self._transaction.stale += [key for key in left_by_reads(state) if key[0] == path]
         for name in sorted({*values, *initial, *deleted, *(recorded or ())}):
             is_unrecorded = name in initial and recorded is not None and name not in recorded
             if name in values:

@@ -119,6 +119,7 @@ class Watch:
         for key in changed.intersection(self._groups):
             for (holder, alias), saved in self._groups[key].items():
                 holder.untraced[alias] = (saved.copy,)
+                self._note_author(holder, alias)
                 holder.traces[alias] = state.traces.get(key)
                 holder.read_aids.pop(alias, None)
                 holder.aliases.pop(alias, None)
@@ -151,7 +152,7 @@ class Watch:
             return value
         if type(value) is tuple and state.read_aids.setdefault(key, Aids()).is_constant(value):
             return value
-        self._used[key] = instance
+        self._use(instance, key)
         if not self._setter:
             return self.visit(key, value)
         # A setter does not hold the lock, so a call may need the former value at any time.
@@ -188,8 +189,15 @@ class Watch:
             return True
         if key not in self._state.untraced:
             self._state.untraced[key] = private.present(instance, key[1])
-            self._used[key] = instance
+            self._use(instance, key)
         return False
+
+    def _use(self, instance: Stateful, key: Attribute) -> None:
+        self._used[key] = instance
+        self._note_author(self._state, key)
+
+    def _note_author(self, state: State, key: Attribute) -> None:
+        (state.from_setters.add if self._setter else state.from_setters.discard)(key)
 
     def _hides(self, key: Attribute) -> bool:
         if key not in self._state.untraced or key in self._used:
@@ -197,7 +205,7 @@ class Watch:
         trace = self._state.traces.get(key)
         if trace is not None and trace not in self._traces:
             self._traces.add(trace)
-            trace.before_read()
+            trace.check_shared()
         return self._is_fresh and not (trace and trace.is_shared)
 
 
@@ -235,8 +243,10 @@ def _serves_process(before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
 def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
     """The ``__getattribute__`` of the program's own classes."""
     place = _own(instance, "_raftd")
-    if type(place) is Scope and place.unreadable:
-        return _readable(place, name, _own(instance, name))
+    if type(place) is Scope:
+        place.fetched.add(name)
+        value = _own(instance, name)
+        return _readable(place, name, value) if place.unreadable else value
     if type(place) is not Place or name.startswith(("__", "_raftd")):
         is_dict = name == "__dict__" and type(place) is Place
         return _attributes(instance, *place) if is_dict else fetch(instance, name)

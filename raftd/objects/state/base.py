@@ -40,6 +40,7 @@ class Scope:
     unique_id: Callable[[], str]  # Returns an id that is unique within the object.
     path: str = ""
     assigned: set[str] = field(default_factory=set)
+    fetched: set[str] = field(default_factory=set)
     deleted: set[str] = field(default_factory=set)  # Only private ones.
     invalidated: set[str] = field(default_factory=set)  # It has tried to remove these.
     # For the attributes that are copies of the process's own: what to compare them with.

@@ -8,7 +8,7 @@ from typing import Any
 
 from raftd.objects.state.base import dict_of, layout
 from raftd.objects.state.private import belongs_to_process
-from raftd.objects.state.state import State
+from raftd.objects.state.state import Attribute, State
 
 
 class WatchedAttributes(dict[str, Any]):
@@ -46,3 +46,10 @@ def is_from_read(state: State, path: str, name: str, value: Any) -> bool:
     """Return whether a restart would leave empty a cached property that has no row."""
     is_late = state.initial is not None and (path, name) not in state.initial_caches
     return is_late and not belongs_to_process(value)
+
+
+def left_by_reads(state: State) -> list[Attribute]:
+    """Return the attributes that reads or setters have changed, and the program has not."""
+    with state.lock:
+        traces = {key: state.traces.get(key) for key in list(state.untraced)}
+        return [key for key, trace in traces.items() if not (trace and trace.check_shared())]

@@ -27,12 +27,13 @@ from raftd.objects.state.base import (
     layout,
     removal,
 )
-from raftd.objects.state.caches import is_from_read
+from raftd.objects.state.caches import is_from_read, left_by_reads
 from raftd.objects.state.history import RowChange
 from raftd.objects.state.shapes import is_record
 from raftd.objects.state.state import State
 from raftd.objects.state.timers import Timers
 from raftd.objects.state.transaction import Drafts, ObjectTransaction
+from raftd.objects.state.visits import Saved
 
 
 def commit(transaction: ObjectTransaction, drafts: Drafts, *, announce: bool = True) -> None:
@@ -89,6 +90,15 @@ def restore(state: State) -> None:
     update = _Update(state)
     for path, name in list(state.handed_out):
         state.handed_out.discard((path, name))
+        if path in state.objects:
+            update.reset(path, name)
+    update.run()
+
+
+def empty_caches(state: State) -> None:
+    """Undo what reads have left, because a snapshot does not tell which calls it stands for."""
+    update = _Update(state)
+    for path, name in set(left_by_reads(state)) - state.from_setters:
         if path in state.objects:
             update.reset(path, name)
     update.run()
@@ -271,7 +281,10 @@ class _Update:
             return
         if (untraced := state.untraced.pop((path, name), None)) is not None:
             state.read_aids.pop((path, name), None)
+            state.traces.pop((path, name), None)
             self._set(instance, name, *untraced)
+            if name[0] != "_":  # Calls would get the value of the class, which is still filled.
+                state.untraced[path, name] = Saved(untraced).copy
         value = self._value(instance, name) if name in layout(type(instance)).caches else ()
         if value and (name[0] != "_" or is_from_read(state, path, name, *value)):
             self._set(instance, name)

@@ -59,6 +59,7 @@ class State:
         self.handed_out: set[Attribute] = set()
         # The value, or none, that a private attribute had before a read or a setter changed it.
         self.untraced: dict[Attribute, tuple[Any, ...]] = {}
+        self.from_setters: set[Attribute] = set()  # Those of them that are no caches.
         self.traces: dict[Attribute, Any] = {}  # For some of those; see `visits.Trace`.
         self.read_aids: dict[Attribute, Any] = {}  # See `visits.Aids`.
         self.aliases: dict[Attribute, set[Any]] = {}  # See `aliases`.

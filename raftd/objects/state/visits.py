@@ -99,8 +99,10 @@ class Trace:
         parts = (_part_at(self._value, path) for path in self._paths)
         return [len(part) if is_large(part) else part for part in parts]
 
-    def before_read(self) -> None:
+    def check_shared(self) -> bool:
+        """Bring `is_shared` up to date, between two reads; return it."""
         self.is_shared = self.is_shared or not self._left.matches(self._sample())
+        return self.is_shared
 
     def after_read(self) -> None:
         if not (self.is_shared or self._left.matches(sample := self._sample())):

@@ -126,6 +126,33 @@ _PLACES = (
 )
 _USES = ("''.join([x])", "{'s': 1}.get(x)", "type(x).__name__", "x is Size.S", "x in 'sm'")
 
+_CACHING = """
+import raftd
+
+class Part(raftd.Replicated):
+    _of_class, of_class = {{}}, {{}}
+
+    def __init__(self, n):
+        self.n, self._lazy, self._large = n, None, dict.fromkeys(range(600))
+        self._memo = self._alias = {{}}
+
+    @raftd.readonly
+    def read(self):
+        self._lazy = self._lazy or {{}}
+        return self.{cache}.setdefault("n", self.n)
+
+class Root(raftd.Replicated):
+    def __init__(self): self.part = Part(0)
+
+    @raftd.replicated
+    def run(self):
+        part = self.part
+        part.n += 1
+        {emptying}
+"""
+_CACHES = ("_memo", "_lazy", "_large", "_of_class", "of_class")
+_EMPTYINGS = ("(part.{} or dict()).clear()", "(part.{} or dict()).pop('n', 0)", "part.{} = dict()")
+
 
 def _source(init, act, shown="", change="pass", more=""):
     return _SOURCE.format(init=init, act=act, shown=shown, change=change, more=more)
@@ -160,6 +187,22 @@ def _read(value, fetch, sharer, way):
             raise Wrong("a call sees a trace")
 
 
+def _cached(cache, emptying):
+    """A cache that a call empties is empty, whether a member gets the call or a snapshot."""
+    cluster = Cluster(_CACHING.format(cache=cache, emptying=emptying.format(cache)))
+    node, other, _ = cluster.nodes
+    for number, is_up in enumerate((False, True, True, False, False, True)):
+        node.program.enter()
+        found = node.root.part.read(), run_read(node.machine.state, "part.read", [], {})
+        if found != (number, number):
+            raise Wrong(f"reads answer {found} from an outdated cache, instead of {number}")
+        node.is_up = is_up
+        cluster.call(other, "run")
+        if not is_up:
+            node.program.enter()
+            node.install(other.checkpoint())
+
+
 def _without_class(place, use):
     """A member applies a call that does not get the value, and stops at one that does."""
     size, act = "Size = enum.StrEnum('Size', 'S')", f"x = {place[1]}; return {use}"
@@ -181,6 +224,8 @@ def trials():
     for name, function, choices in (
         ("a captured value", _captured, (_STORABLE, _STORES, _CAPTORS)),
         ("a trace", _read, (_STORABLE + _UNDECLARED, _FETCHES, _SHARERS, _WAYS)),
+        ("a cache", _cached, (_CACHES, _EMPTYINGS)),
+        ("a cache", _cached, (_CACHES[:3], ["self.part = Part(part.n)"])),
         ("a missing class", _without_class, (_PLACES, _USES)),
     ):
         for arguments in product(*choices):
