@@ -206,11 +206,10 @@ class NodeLink(ObjectRoute):
             and (call.timeout or self.timeout) >= self.timeout
             and self._prepared.is_set()
             and not self._is_postponed
-            and member.versions.current >= ROWS_VERSION
+            and (version := member.versions.current) >= ROWS_VERSION
         ):
-            is_older = member.versions.current < SCHEMAS_VERSION
             answer = await self._batcher.add(
-                call.without_notes() if is_older else call, member.loop
+                call.without_notes() if version < SCHEMAS_VERSION else call, member.loop
             )
             if not isinstance(answer, Unanswered):
                 return answer

@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Sequence
+from operator import itemgetter
 from typing import Final
 
 HISTORY_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -11,6 +12,8 @@ _OVERHEAD_BYTES: Final = 200
 """Approximate memory of a call or a change, without keys and values."""
 
 _PAGE_CALLS: Final = 1000
+
+_size: Final = itemgetter(1)
 
 # Plain tuples, because the garbage collector stops tracking them.
 RowChange = tuple[str, str, str | None, bytes]
@@ -50,8 +53,9 @@ class History:
         """Record the changes of one or more calls."""
         kept, total = self._commits, self._bytes
         kept.extend(commits)
-        for commit in commits:
-            total += commit[1] + _OVERHEAD_BYTES * (len(commit) - 1)
+        total += sum(map(_size, commits)) + _OVERHEAD_BYTES * (
+            sum(map(len, commits)) - len(commits)
+        )
         while total > HISTORY_BYTES_MAX and len(kept) > 1:
             commit = kept.popleft()
             self._floor = commit[0]
