@@ -256,3 +256,11 @@ def test_a_snapshot_keeps_what_a_setter_or_a_thread_has_changed(member):
     one.install(one.checkpoint())
     assert one.root._level == 3
     assert one.root._down is down
+
+
+def test_reads_follow_a_large_dict_to_which_a_thread_adds_other_keys(holding):
+    table = dict.fromkeys(range(600)) | {"down": []}
+    one = holding(_a=table, _own=_in_a_thread(lambda: table["down"].append(1)))
+    fresh(one, "self._a['down'], self._own()")
+    table["new"] = 2
+    assert fresh(one, "[self._a['down'], self._a['new']]") == [[1], 2]

@@ -284,7 +284,7 @@ class _Update:
             state.traces.pop((path, name), None)
             self._set(instance, name, *untraced)
             if name[0] != "_":  # Calls would get the value of the class, which is still filled.
-                state.untraced[path, name] = Saved(untraced).copy
+                state.untraced[path, name] = tuple(Saved(each).copy for each in untraced)
         value = self._value(instance, name) if name in layout(type(instance)).caches else ()
         if value and (name[0] != "_" or is_from_read(state, path, name, *value)):
             self._set(instance, name)

@@ -92,7 +92,7 @@ class Trace:
     """
 
     def __init__(self, value: Any, paths: list[Path], *, is_shared: bool) -> None:
-        self._value, self._paths, self.is_shared = value, paths, is_shared
+        self._value, self._paths, self.is_shared = value, [*{(), *paths}], is_shared
         self._left = Saved(self._sample())
 
     def _sample(self) -> list[Any]:
