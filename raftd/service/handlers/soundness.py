@@ -1,5 +1,6 @@
 """Serves the requests that compare the members' data, and repair a member."""
 
+import asyncio
 import os
 from collections.abc import Collection, Set
 from functools import partial
@@ -116,8 +117,26 @@ class SoundnessService(HandlerGroup):
         return reply
 
     async def _ask_for_state(self, caller: Caller, source: int, at_least: int) -> None:
+        """Have a member send its state; see `raftd.snapshot.repair.AskForState`.
+
+        The answer comes on the source's connection, which can break while this node's own stays
+        up. The deadline is too long to reveal that.
+        """
         request = Request(id=1, deadline_ms=REQUEST_TIMEOUT_MS_MAX, repair={"send_from": at_least})
-        response = await self._service.ask(caller, source, request, seconds_of(request))
+        contacts = self._member.peers.contacts
+        connection = contacts.connection(source)
+        asked = asyncio.create_task(self._service.ask(caller, source, request, seconds_of(request)))
+        try:
+            while not asked.done():
+                if contacts.connection(source) is not connection:
+                    raise AdminError(
+                        Code.MEMBER_UNREACHABLE,
+                        f"the connection from node {source} broke before it answered",
+                    )
+                await asyncio.wait([asked], timeout=self._node.config.heartbeat)
+        finally:
+            asked.cancel()
+        response = asked.result()
         if response.HasField("error"):
             raise error_from_message(response.error)
 

@@ -73,6 +73,34 @@ def test_it_reports_success_if_the_source_dies_after_the_last_chunk(ticks, short
             assert client.kv.get("balance").value == b"right"
 
 
+LOSES_ITS_ANSWER = """
+from raftd.service.handlers.soundness import SoundnessService
+from raftwire import AdminError, Code
+
+async def repair(self, caller, request, repair=SoundnessService._repair, asked=[]):
+    if asked:
+        return await repair(self, caller, request)
+    asked.append(True)
+    try:
+        if {sends}:
+            return await repair(self, caller, request)
+        raise AdminError(Code.SNAPSHOT_BUSY, "the link is lost")
+    finally:
+        self._member.outbound.link(caller.via)._dialer.abort()
+
+SoundnessService._repair = repair
+"""
+
+
+@pytest.mark.parametrize("sends", [False, True])
+def test_it_goes_on_if_the_answer_is_lost_with_the_connection_of_the_source(sends):
+    with Incident() as cluster:
+        cluster[2].customize(LOSES_ITS_ANSWER.format(sends=sends))
+        with start_outvoted(cluster).client(DEADLINE) as client:
+            assert client.repair(timeout=DEADLINE).node == 3
+        cluster.check_sound(balance="right")
+
+
 FAILS_DURING_THE_TRANSFER = """
 import asyncio
 from raftd.service.handlers.soundness import SoundnessService
