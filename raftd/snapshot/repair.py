@@ -90,6 +90,14 @@ class RepairPlan:
     backup: Path | None
 
 
+def _require_member(node: RaftLoop) -> None:
+    if node.cluster.outside:
+        reason = why_no_leader(node.cluster.facts())
+        raise AdminError(
+            Code.PRECONDITION, f"{reason.text}; only a member is repaired", hint=reason.advice
+        )
+
+
 def choose_source(
     node: RaftLoop, witnesses: Witnesses, failed: Collection[int] = ()
 ) -> tuple[list[int], int]:
@@ -208,11 +216,8 @@ class Repair:
 
         await node.until(is_known, node.loop.time() + REPORT_SECONDS)
         standing = witnesses.standing
-        if node.cluster.outside and (standing.outvoted_at or witnesses.differing()):
-            reason = why_no_leader(node.cluster.facts())
-            raise AdminError(
-                Code.PRECONDITION, f"{reason.text}; only a member is repaired", hint=reason.advice
-            )
+        if standing.outvoted_at or witnesses.differing():
+            _require_member(node)
         if standing.repaired_at:
             return RepairPlan(standing.outvoted_at, witnesses.majority(), 0, None)
         if standing.outvoted_at:
@@ -296,6 +301,7 @@ class Repair:
                     await self._after_other_snapshot()
                     if self.awaits == 0:
                         return source  # Only the answer was lost.
+                    _require_member(self._node)
                     if not tries_again:
                         error.retryable = False
                         raise

@@ -73,6 +73,19 @@ def test_it_reports_success_if_the_source_dies_after_the_last_chunk(ticks, short
             assert client.kv.get("balance").value == b"right"
 
 
+def test_a_node_that_is_removed_meanwhile_says_so(short_dir):
+    with ThreadPoolExecutor() as pool, Incident() as cluster:
+        cluster[3].customize(STAGING_WAITS.format(str(short_dir / "go")))
+        node = start_outvoted(cluster)
+        with node.client(DEADLINE) as client:
+            running = pool.submit(client.repair)
+            wait_for("the whole file", lambda: logged(node, "staging"))
+            raftctl("member", "remove", 3, "--yes", node=cluster[1])
+            wait_for("node 3 to know", lambda: "removed" in reasons(node))
+            (short_dir / "go").touch()
+            assert "only a member is repaired" in str(running.exception(DEADLINE))
+
+
 LOSES_ITS_ANSWER = """
 from raftd.service.handlers.soundness import SoundnessService
 from raftwire import AdminError, Code
