@@ -1,12 +1,13 @@
 """A node's snapshot directory: complete files, and partial downloads."""
 
 import contextlib
+import errno
 import hashlib
 import json
 import os
 import re
 import threading
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -87,10 +88,15 @@ class SnapshotFile:
     header: SnapshotHeader
 
     def is_intact(self) -> bool:
-        """Return whether the file still matches its hash. Blocks."""
+        """Return whether the file is still readable, and matches its hash. Blocks."""
         # Hashing releases the GIL; decoding the records would compete with the event loop.
         with open(self.path, "rb") as stream:
-            return hashlib.file_digest(stream, "sha256").digest() == self.sha256
+            try:
+                return hashlib.file_digest(stream, "sha256").digest() == self.sha256
+            except OSError as error:
+                if error.errno != errno.EIO:
+                    raise
+                return False
 
     def message(self) -> Snapshot:
         """Return the Raft Snapshot message for this file; its data is a `SnapshotManifest`."""
@@ -249,6 +255,8 @@ class SnapshotStore:
         self.for_repair: dict[int, str] = {}  # More of them, by the member that is being repaired.
         self.is_own: Callable[[SnapshotFile], bool] = lambda file: True
         """Returns whether a file is of this node's state; `latest` returns no other."""
+        self.on_damaged: Callable[[SnapshotFile, str], None] = lambda file, reason: None
+        """Called for each file that `remove_damaged` deletes."""
         # Unreadable files. They are left in place for the operator.
         self.damaged: list[Path] = []
         # Ids of partial downloads.
@@ -290,6 +298,34 @@ class SnapshotStore:
         """Delete a complete snapshot. A sender that has it open can still read it."""
         remove_file(file.path)
         self._files.pop(file.id, None)
+
+    def remove_damaged(
+        self, file: SnapshotFile, reason: str = "it does not match its SHA-256"
+    ) -> None:
+        """Report and delete a damaged snapshot, so that the next attempt creates a new one."""
+        self.on_damaged(file, reason)
+        self.remove(file)
+
+    async def remove_if_damaged(
+        self, file: SnapshotFile, in_thread: Callable[[Callable[[], bool]], Awaitable[bool]]
+    ) -> None:
+        """Verify a snapshot, and delete it unless it is intact."""
+        with contextlib.suppress(FileNotFoundError):  # A newer one has displaced it.
+            if not await in_thread(file.is_intact):
+                self.remove_damaged(file)
+
+    def read_chunk(self, file: SnapshotFile, stream: BinaryIO, size: int) -> bytes:
+        """Read up to ``size`` more bytes; if they are lost, delete the file and raise OSError."""
+        try:
+            if data := stream.read(size):
+                return data
+            reason = "it has become shorter"
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            reason = os.strerror(errno.EIO)
+        self.remove_damaged(file, reason)
+        raise OSError(f"{file.path} is damaged: {reason}")
 
     def list(self) -> list[SnapshotFile]:
         """Return the complete snapshots, newest first."""

@@ -6,7 +6,6 @@ entries after that index again. One batch makes the switch, so a crash leaves ei
 """
 
 import asyncio
-import contextlib
 import errno
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
@@ -172,13 +171,9 @@ class Repair:
         """Return a verified snapshot of the present state. That of an idle node may be old."""
         for _ in range(_ATTEMPTS):
             file = await self._maker.fresh()
-            with contextlib.suppress(FileNotFoundError):  # A newer one has displaced it.
-                if not await self._threads.run(file.is_intact):
-                    reason = "it does not match its SHA-256"
-                    self._node.log.error("snapshot damaged", file=str(file.path), reason=reason)
-                    self._files.remove(file)
-                elif file.path.exists():
-                    return file
+            await self._files.remove_if_damaged(file, self._threads.run)
+            if file.path.exists():
+                return file
         raise OSError(errno.EIO, "its snapshots cannot be read back as they were written")
 
     async def _save(self, path: Path) -> None:

@@ -189,7 +189,7 @@ class Sender:
             if answer.done.ok:
                 return ""
             if answer.done.code == Code.CORRUPT:
-                await self._remove_if_damaged(file)
+                await self._files.remove_if_damaged(file, self._threads.run)
             return answer.done.error or "it was refused"
 
     async def _send_chunks(
@@ -205,9 +205,7 @@ class Sender:
         while transfer.offset < size:
             if self._witnesses.standing.outvoted_at:
                 raise ConnectionAbortedError("this node is outvoted")
-            data = source.read(SEND_BYTES)
-            if not data:
-                raise OSError(f"{transfer.file.path} has become shorter")
+            data = self._files.read_chunk(transfer.file, source, SEND_BYTES)
             chunk = SnapshotChunk(offset=transfer.offset, data=data, crc32=zlib.crc32(data))
             dialer.write(PeerFrame(chunk=chunk))
             transfer.offset += len(data)
@@ -236,13 +234,6 @@ class Sender:
             if answer is None:
                 raise ConnectionResetError("the peer closed the connection")
             return answer
-
-    async def _remove_if_damaged(self, file: SnapshotFile) -> None:
-        """After a receiver has reported damage, delete the local file if it is damaged too."""
-        if not await self._threads.run(file.is_intact):
-            reason = "it does not match its SHA-256"
-            self._log.error("snapshot damaged", file=str(file.path), reason=reason)
-            self._files.remove(file)
 
     def _unpin(self, to: int) -> None:
         if self._unfinished.pop(to, None) is not None:

@@ -48,6 +48,9 @@ class Snapshots:
         self.files = files = SnapshotStore(directory, node.config.snapshot_keep, cluster_id)
         for path in files.damaged:
             node.log.warning("snapshot damaged", file=str(path), reason="it is not offered")
+        files.on_damaged = lambda file, reason: node.log.error(
+            "snapshot damaged", file=str(file.path), reason=reason
+        )
         files.prune()  # A crash may have come first, or the limit is lower now.
         self._maker = SnapshotMaker(node, replica, files, threads)
         self._maker.count_earlier_runs(inherited)

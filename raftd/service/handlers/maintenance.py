@@ -103,16 +103,18 @@ class DataService(HandlerGroup):
             while offset < file.size:
                 if not info.outvoted:
                     require_sound(self._member)
-                data = source.read(_CHUNK_BYTES)
-                if not data:
-                    raise AdminError(Code.INTERNAL, f"{file.path} ends after {offset} bytes")
+                try:
+                    data = self._member.snapshots.files.read_chunk(file, source, _CHUNK_BYTES)
+                except OSError as error:
+                    hint = f"repeat the command, and check the disk of node {self._node.id}"
+                    raise AdminError(Code.INTERNAL, str(error), hint=hint) from None
                 yield pb.SnapshotSaveReply(offset=offset, data=data, crc32=zlib.crc32(data))
                 offset += len(data)
                 digest.update(data)
                 await asyncio.sleep(0)
         if digest.digest() != file.sha256:
             # The client sees it too, and gets a new file at its next attempt.
-            self._member.snapshots.files.remove(file)
+            self._member.snapshots.files.remove_damaged(file)
 
     def _require_data(self, action: str) -> None:
         if self._member.applier.index <= BOOTSTRAP_INDEX:

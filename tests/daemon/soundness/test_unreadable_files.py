@@ -1,0 +1,78 @@
+"""A snapshot file that cannot be read to its end is replaced by a new one."""
+
+import os
+
+import pytest
+
+from tests.daemon.soundness.incident import Incident, logged, value_in
+from tests.harness import faulty
+from tests.harness.ctl import on, raftctl
+
+pytestmark = pytest.mark.long
+
+BAD_SECTORS = """
+import builtins, errno, io, os
+
+class Unreadable(io.BufferedReader):
+    def read(self, *arguments):
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    readinto = read
+
+def open(path, *arguments, open=open, **options):
+    if str(path).endswith(".raftsnap") and os.stat(path).st_mtime == 0:
+        return Unreadable(io.FileIO(path))
+    return open(path, *arguments, **options)
+
+builtins.open = open
+"""
+
+
+def truncate(path):
+    os.truncate(path, path.stat().st_size - 20)
+
+
+def make_unreadable(path):
+    os.utime(path, (0, 0))
+
+
+def damage_snapshot(node, damage):
+    raftctl("snapshot", "save", "--force", node.folder / "earlier", node=node)
+    (path,) = (node.data_dir / "snapshots").iterdir()
+    damage(path)
+
+
+@pytest.mark.parametrize("damage", [truncate, make_unreadable])
+def test_a_lagging_member_catches_up(damage):
+    with Incident(suspects=()) as cluster:
+        cluster[1].customize(BAD_SECTORS)
+        cluster.start()
+        cluster.lead(1)
+        cluster[3].kill()
+        cluster.go_on_without_the_log(1, 2)
+        damage_snapshot(cluster[1], damage)
+        cluster.start(3)
+        cluster.check_sound(k1="right")
+
+
+@pytest.mark.parametrize("damage", [truncate, make_unreadable])
+def test_the_next_backup_succeeds(damage, short_dir):
+    with Incident(1, suspects=()) as cluster:
+        node = cluster[1]
+        node.customize(BAD_SECTORS)
+        cluster.start()
+        cluster.put("balance")
+        damage_snapshot(node, damage)
+        first = on(node, "snapshot", "save", str(short_dir / "first"))
+        raftctl("snapshot", "save", short_dir / "second", node=node)
+        # After a further entry, the first backup would not have used the damaged file.
+        assert first.code == 0 or logged(node, "snapshot damaged")
+
+
+def test_a_repair_saves_the_state():
+    with Incident() as cluster:
+        cluster[3].customize(BAD_SECTORS)
+        cluster.start()
+        cluster.outvote(3)
+        damage_snapshot(cluster[3], make_unreadable)
+        assert value_in(raftctl("repair", "--yes", node=cluster[3])["backup"]) == faulty.WRONG
