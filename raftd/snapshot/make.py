@@ -128,14 +128,18 @@ class SnapshotMaker:
             self._task.add_done_callback(self._on_done)
         return self._task
 
-    async def fresh(self) -> SnapshotFile:
-        """Return a snapshot of everything applied so far; AdminError if it cannot be created."""
+    async def fresh(self, enough: int | None = None) -> SnapshotFile:
+        """Return a snapshot of everything applied so far; AdminError if it cannot be created.
+
+        Args:
+            enough: An earlier index that also suffices.
+        """
         if not self._applier.index:
             raise AdminError(
                 Code.PRECONDITION,
                 f"node {self._node.id} has no state yet: it waits to be added to a cluster",
             )
-        wanted = self._applier.index
+        wanted = self._applier.index if enough is None else min(enough, self._applier.index)
         newest = self._files.latest(wanted)
         if newest is not None:
             return newest

@@ -65,10 +65,16 @@ class Snapshots:
         self._unverified = self._receiver.unverified
         self._unverified.update(f.id for f in files.list() if f.header.index > self._applier.index)
         self._releases: dict[int, Timer] = {}  # Of the files of interrupted repairs, by member.
+        self._requests: dict[int, object] = {}  # Identifies each member's last one for a repair.
         files.is_own = self._is_own
         self.fresh, self.send = self._maker.fresh, self._sender.send
         self.transfers = self._sender.transfers
         self._store.snapshot_provider = self._provide
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a snapshot is being received or installed."""
+        return self._receiver.busy
 
     def _is_occupied(self) -> bool:
         return self._receiver.is_occupied()
@@ -131,11 +137,14 @@ class Snapshots:
     async def send_for_repair(self, to: int, at_least: int) -> None:
         """Send an outvoted member the majority's state; AdminError unless it is installed."""
         node = self._node
+        request = self._requests[to] = object()
         # Only the same file lets an interrupted transfer continue.
         file = self.files.find(self.files.for_repair.get(to, ""))
         if file is None or file.header.index < at_least:
-            file = self.files.latest(at_least)
+            file = await self.fresh(at_least)
         file = await self.compared(file)
+        if self._requests[to] is not request:
+            raise AdminError(Code.SNAPSHOT_BUSY, f"node {to} has repeated its request")
         if self._witnesses.confirmed < file.header.index or node.cluster.outvoted_at:
             raise AdminError(
                 Code.NO_QUORUM,

@@ -4,6 +4,7 @@ import asyncio
 import os
 from collections.abc import Collection, Set
 from functools import partial
+from typing import Final
 
 from google.protobuf.message import Message
 
@@ -12,12 +13,15 @@ from raftd.consensus.sync import REPORT_SECONDS
 from raftd.membership.peer_requests import answers_of
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import HandlerGroup
-from raftwire.admin import Request, error_from_message
+from raftwire.admin import Request, Response, error_from_message
 from raftwire.errors import AdminError, Code
 from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
 from raftwire.peer import ControlCommand
 from raftwire.proto import admin_pb2 as pb
 from raftwire.proto.peer_pb2 import VerifyAt
+
+_ASK_AGAIN_SECONDS: Final = 2 * REPORT_SECONDS
+"""The first wait of a repair for a transfer or an answer. The source compares for half of it."""
 
 
 class SoundnessService(HandlerGroup):
@@ -117,14 +121,24 @@ class SoundnessService(HandlerGroup):
         return reply
 
     async def _ask_for_state(self, caller: Caller, source: int, at_least: int) -> None:
-        """Have a member send its state; see `raftd.snapshot.repair.AskForState`.
-
-        The answer comes on the source's connection, which can break while this node's own stays
-        up. The deadline is too long to reveal that.
-        """
+        """Have a member send its state; see `raftd.snapshot.repair.AskForState`."""
         request = Request(id=1, deadline_ms=REQUEST_TIMEOUT_MS_MAX, repair={"send_from": at_least})
-        contacts = self._member.peers.contacts
-        connection = contacts.connection(source)
+        patience = _ASK_AGAIN_SECONDS
+        while (response := await self._ask_source(caller, source, request, patience)) is None:
+            patience *= 2  # It may be writing a large snapshot.
+        if response.HasField("error"):
+            raise error_from_message(response.error)
+
+    async def _ask_source(
+        self, caller: Caller, source: int, request: Request, patience: float
+    ) -> Response | None:
+        """Return the source's answer; None after ``patience`` seconds without a transfer.
+
+        The deadline is too long to reveal a lost answer. The source drops it if its queue is full,
+        or if its connection breaks, even while this node's own stays up.
+        """
+        contacts, now = self._member.peers.contacts, self._node.loop.time
+        connection, active_at = contacts.connection(source), now()
         asked = asyncio.create_task(self._service.ask(caller, source, request, seconds_of(request)))
         try:
             while not asked.done():
@@ -133,12 +147,14 @@ class SoundnessService(HandlerGroup):
                         Code.MEMBER_UNREACHABLE,
                         f"the connection from node {source} broke before it answered",
                     )
+                if self._member.snapshots.is_receiving:
+                    active_at = now()
+                elif now() > active_at + patience:
+                    return None
                 await asyncio.wait([asked], timeout=self._node.config.heartbeat)
         finally:
             asked.cancel()
-        response = asked.result()
-        if response.HasField("error"):
-            raise error_from_message(response.error)
+        return asked.result()
 
 
 def compare_hashes(

@@ -353,9 +353,9 @@ SNAPSHOTS_WAIT = """
 import asyncio, pathlib
 from raftd.snapshot.make import SnapshotMaker
 
-async def fresh(self, fresh=SnapshotMaker.fresh):
+async def fresh(self, *arguments, fresh=SnapshotMaker.fresh):
     self._node.log.warning("snapshot wanted")
-    return await fresh(self)
+    return await fresh(self, *arguments)
 
 async def make(self, make=SnapshotMaker._make):
     while pathlib.Path({0!r}).exists():

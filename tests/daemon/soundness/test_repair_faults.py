@@ -114,6 +114,58 @@ def test_it_goes_on_if_the_answer_is_lost_with_the_connection_of_the_source(send
         cluster.check_sound(balance="right")
 
 
+ASKS_AGAIN_SOON = """
+from raftd.service.handlers import soundness
+
+soundness._ASK_AGAIN_SECONDS = 0.2
+"""
+
+DROPS_ITS_ANSWER = LOSES_ITS_ANSWER.replace(
+    "self._member.outbound.link(caller.via)._dialer.abort()", "caller.via = 0  # It has no link."
+)
+
+
+@pytest.mark.parametrize("sends", [False, True])
+def test_it_asks_again_if_the_answer_is_dropped_on_an_open_connection(sends):
+    with Incident() as cluster:
+        cluster[2].customize(DROPS_ITS_ANSWER.format(sends=sends))
+        cluster[3].customize(ASKS_AGAIN_SOON)
+        with start_outvoted(cluster).client(DEADLINE) as client:
+            assert client.repair(timeout=DEADLINE).node == 3
+        cluster.check_sound(balance="right")
+
+
+WRITES_UNTIL_THE_FOURTH_REQUEST = """
+import asyncio
+from raftd.consensus.flush import Threads
+from raftd.snapshot.snapshots import Snapshots
+
+asked = []
+
+def send(self, *arguments, send=Snapshots.send_for_repair):
+    asked.append(True)
+    return send(self, *arguments)
+
+async def in_steps(self, *arguments, in_steps=Threads.in_steps):
+    while len(asked) < 4:
+        await asyncio.sleep(0.05)
+    await in_steps(self, *arguments)
+
+Snapshots.send_for_repair, Threads.in_steps = send, in_steps
+"""
+
+
+def test_repeated_requests_share_one_snapshot_of_a_slow_source():
+    with ThreadPoolExecutor() as pool, Incident() as cluster:
+        cluster[2].customize(WRITES_UNTIL_THE_FOURTH_REQUEST)
+        cluster[3].customize(ASKS_AGAIN_SOON)
+        with start_outvoted(cluster).client(DEADLINE) as client:
+            running = pool.submit(client.repair)
+            wait_for("the repair", lambda: cluster.put("load") and running.done())
+            assert running.result().source == 2
+        assert logged(cluster[2], "snapshot made") == 1
+
+
 FAILS_DURING_THE_TRANSFER = """
 import asyncio
 from raftd.service.handlers.soundness import SoundnessService
