@@ -52,8 +52,9 @@ def judge_outcome(
 ) -> None:
     """Put into ``reply`` what the new ``voters`` tolerate, and the warnings about them."""
     reply.quorum_after.CopyFrom(quorum_of(facts, voters, awaited))
-    is_disputed = facts.differing and _removes_or_demotes(reply)
-    reply.warnings[:] = [_DISPUTED] if is_disputed else dispute_warnings(reply)
+    if facts.differing and _removes_or_demotes(reply):
+        reply.disputed = True  # Never reset: a removal erases the evidence.
+    reply.warnings[:] = dispute_warnings(reply)
     count = len(voters)
     if count == majority(count):
         plural = "s" if count > 1 else ""
@@ -86,8 +87,8 @@ def _removes_or_demotes(reply: MemberChangeReply) -> bool:
 
 
 def dispute_warnings(reply: MemberChangeReply) -> list[str]:
-    """Return the warning of a dispute, if ``reply`` has it. A removal erases its evidence."""
-    return [_DISPUTED] if _DISPUTED in reply.warnings else []
+    """Return the warning of a dispute, if the change has met one."""
+    return [_DISPUTED] if reply.disputed else []
 
 
 def learner_warnings(reply: MemberChangeReply) -> list[str]:

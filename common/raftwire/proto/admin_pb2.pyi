@@ -1144,7 +1144,7 @@ class Quorum(_message.Message):
     def __init__(self, voters: _Optional[int] = ..., needed: _Optional[int] = ..., reachable: _Optional[int] = ..., tolerance: _Optional[int] = ..., in_sync: _Optional[int] = ...) -> None: ...
 
 class MemberChangeReply(_message.Message):
-    __slots__ = ("index", "term", "phase", "before", "after", "quorum_before", "quorum_after", "leader_leaves", "warnings", "dry_run", "took_ms", "addrs", "unchanged", "started", "silent_learners")
+    __slots__ = ("index", "term", "phase", "before", "after", "quorum_before", "quorum_after", "leader_leaves", "warnings", "dry_run", "took_ms", "addrs", "unchanged", "started", "silent_learners", "disputed")
     class AddrsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1174,6 +1174,7 @@ class MemberChangeReply(_message.Message):
     UNCHANGED_FIELD_NUMBER: _ClassVar[int]
     STARTED_FIELD_NUMBER: _ClassVar[int]
     SILENT_LEARNERS_FIELD_NUMBER: _ClassVar[int]
+    DISPUTED_FIELD_NUMBER: _ClassVar[int]
     index: int
     term: int
     phase: str
@@ -1189,7 +1190,8 @@ class MemberChangeReply(_message.Message):
     unchanged: bool
     started: bool
     silent_learners: _containers.ScalarMap[int, str]
-    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., phase: _Optional[str] = ..., before: _Optional[_Union[Configuration, _Mapping]] = ..., after: _Optional[_Union[Configuration, _Mapping]] = ..., quorum_before: _Optional[_Union[Quorum, _Mapping]] = ..., quorum_after: _Optional[_Union[Quorum, _Mapping]] = ..., leader_leaves: _Optional[bool] = ..., warnings: _Optional[_Iterable[str]] = ..., dry_run: _Optional[bool] = ..., took_ms: _Optional[int] = ..., addrs: _Optional[_Mapping[int, str]] = ..., unchanged: _Optional[bool] = ..., started: _Optional[bool] = ..., silent_learners: _Optional[_Mapping[int, str]] = ...) -> None: ...
+    disputed: bool
+    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., phase: _Optional[str] = ..., before: _Optional[_Union[Configuration, _Mapping]] = ..., after: _Optional[_Union[Configuration, _Mapping]] = ..., quorum_before: _Optional[_Union[Quorum, _Mapping]] = ..., quorum_after: _Optional[_Union[Quorum, _Mapping]] = ..., leader_leaves: _Optional[bool] = ..., warnings: _Optional[_Iterable[str]] = ..., dry_run: _Optional[bool] = ..., took_ms: _Optional[int] = ..., addrs: _Optional[_Mapping[int, str]] = ..., unchanged: _Optional[bool] = ..., started: _Optional[bool] = ..., silent_learners: _Optional[_Mapping[int, str]] = ..., disputed: _Optional[bool] = ...) -> None: ...
 
 class MemberStatusRequest(_message.Message):
     __slots__ = ()
