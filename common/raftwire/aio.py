@@ -306,11 +306,13 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             async with aclosing(self._items(stream, waits)) as items:
                 async for item in items:
                     yield item
+            stream.has_ended = True
         except AdminError:
+            stream.has_ended = True
             if client_waits.ended or not waits.ended:
                 raise
-        except BaseException as error:
-            stream.interrupted = not isinstance(error, GeneratorExit)
+        except GeneratorExit:
+            stream.has_ended = True
             raise
         finally:
             waits.detach()

@@ -415,11 +415,13 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
                     if not waits_for_data or stream.call.timeout is not None:
                         raise
             yield from self._items(stream, waits)
+            stream.has_ended = True
         except AdminError:
+            stream.has_ended = True
             if client_waits.ended or not waits.ended:
                 raise
-        except BaseException as error:
-            stream.interrupted = not isinstance(error, GeneratorExit)
+        except GeneratorExit:
+            stream.has_ended = True
             raise
         finally:
             waits.detach()

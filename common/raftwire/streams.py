@@ -12,6 +12,8 @@ from collections.abc import (
     Iterator,
 )
 from contextlib import suppress
+from functools import partial
+from itertools import chain
 from typing import Any, Self, TypeVar
 from zlib import crc32
 
@@ -24,8 +26,8 @@ T = TypeVar("T")
 
 
 def _check_not_interrupted(stream: Stream[Any], waits: Waits) -> None:
-    """Raise CANCELLED if the iteration was cut short and not closed: it would look complete."""
-    if stream.interrupted and not waits.ended:
+    """Raise CANCELLED if an exhausted iteration was cut short: it would look complete."""
+    if not (stream.has_ended or waits.ended):
         revision = stream.revision if stream.endless else 0
         where = f"; a watch continues with start_revision={revision + 1}" if revision else ""
         raise AdminError(
@@ -34,6 +36,12 @@ def _check_not_interrupted(stream: Stream[Any], waits: Waits) -> None:
             hint=f"make the call again{where}",
             details={"revision": revision} if revision else None,
         )
+
+
+class _Checked(chain[T]):
+    """A generator and then a check, with no Python call per item. ``yield from`` uses ``close``."""
+
+    close: Callable[[], object]
 
 
 class Items(Iterator[T]):
@@ -53,14 +61,15 @@ class Items(Iterator[T]):
         self._waits = waits or Waits()
         self._stream = stream
         self._items = items
+        check: Callable[[], T | None] = partial(_check_not_interrupted, stream, self._waits)
+        self._checked = _Checked(items, iter(check, None))
+        self._checked.close = items.close
 
     def __iter__(self) -> Iterator[T]:
-        _check_not_interrupted(self._stream, self._waits)
-        return self._items
+        return self._checked
 
     def __next__(self) -> T:
-        _check_not_interrupted(self._stream, self._waits)
-        return next(self._items)
+        return next(self._checked)
 
     @property
     def revision(self) -> int:
@@ -112,8 +121,11 @@ class AsyncItems(AsyncIterator[T]):
         return self
 
     async def __anext__(self) -> T:
-        _check_not_interrupted(self._stream, self._waits)
-        return await anext(self._items)
+        try:
+            return await anext(self._items)
+        except StopAsyncIteration:
+            _check_not_interrupted(self._stream, self._waits)
+            raise
 
     @property
     def revision(self) -> int:

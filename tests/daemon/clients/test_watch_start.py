@@ -84,15 +84,31 @@ def test_a_cancelled_watch_says_where_to_start_again(single, iterator):
 
 @pytest.mark.parametrize("use", [next, list])
 @pytest.mark.parametrize("kind", ["watch", "range"])
-def test_an_interrupted_iteration_must_start_again(client, monkeypatch, kind, use):
+@pytest.mark.parametrize("iterator", [enumerate, lambda items: items], ids=["enumerate", "itself"])
+@pytest.mark.parametrize("place", [(Connection, "read"), (Waits, "attach")], ids=["wait", "start"])
+def test_an_interrupted_iteration_must_start_again(client, monkeypatch, kind, use, iterator, place):
     def interrupt(*_):
         raise KeyboardInterrupt
 
-    with getattr(client.kv, kind)("interrupted") as items:
-        monkeypatch.setattr(Connection, "read", interrupt)
+    with getattr(client.kv, kind)("interrupted") as stream:
+        items = iterator(stream)
+        monkeypatch.setattr(*place, interrupt)
         with pytest.raises(KeyboardInterrupt):
             use(items)
         with pytest.raises(AdminError) as raised:
             use(items)
     assert raised.value.code == Code.CANCELLED
     assert list(items) == []
+
+
+def test_closing_a_generator_closes_the_watch_that_it_yields_from(client):
+    changes = client.kv.watch("delegated", timeout=DEADLINE)
+    client.kv.put("delegated", "1")
+    client.kv.put("delegated", "2")
+
+    def delegate():
+        yield from changes
+
+    next(generator := delegate())
+    generator.close()
+    assert next(changes, None) is None
