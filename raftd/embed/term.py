@@ -15,9 +15,15 @@ class _Block:
     """An ``async with term`` that a task is in."""
 
     task: "asyncio.Task[Any]"
-    frame: FrameType
+    owner: object
     cancelling: int
     cancelled: bool = False
+
+
+def _owner(caller: FrameType) -> object:
+    """Return the frame or the AsyncExitStack that enters or leaves a block."""
+    is_stack = caller.f_code.co_qualname.startswith("AsyncExitStack.")
+    return caller.f_locals["self"] if is_stack else caller
 
 
 class Term(int):
@@ -76,7 +82,7 @@ class Term(int):
     async def __aenter__(self) -> Self:
         task = asyncio.current_task()
         assert task is not None
-        self._blocks.append(block := _Block(task, sys._getframe(1), task.cancelling()))
+        self._blocks.append(block := _Block(task, _owner(sys._getframe(1)), task.cancelling()))
         if self.ended.is_set():
             task.get_loop().call_soon(self._cancel, block)
         return self
@@ -85,10 +91,10 @@ class Term(int):
         self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
     ) -> bool:
         """Suppress the cancellation that the end of the term has caused, and no other."""
-        task, frame = asyncio.current_task(), sys._getframe(1)
-        # Another task may close a generator, and an AsyncExitStack leaves from another frame.
-        in_frame = [each for each in self._blocks if each.frame is frame]
-        block = (in_frame or [each for each in self._blocks if each.task is task])[-1]
+        task, owner = asyncio.current_task(), _owner(sys._getframe(1))
+        # Another task may close a generator or a stack, and a wrapper leaves from another frame.
+        owned = [each for each in self._blocks if each.owner is owner]
+        block = (owned or [each for each in self._blocks if each.task is task])[-1]
         self._blocks = [each for each in self._blocks if each is not block]
         self._leave(error)
         # As `asyncio.timeout`: another cancellation at the same time is not swallowed.

@@ -3,6 +3,7 @@
 import asyncio
 import queue
 import threading
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -96,11 +97,14 @@ def test_a_job_resigns_from_inside_its_block(tmp_path):
     assert asyncio.run(main())
 
 
-def test_another_task_closes_a_generator_inside_a_term(start):
+@pytest.mark.parametrize("has_stack", [False, True])
+def test_another_task_closes_a_generator_inside_a_term(start, has_stack):
     term = next(start().node(1).leadership())
 
     async def rows():
-        async with term:
+        async with AsyncExitStack() if has_stack else term as entered:
+            if has_stack:
+                await entered.enter_async_context(term)
             yield
 
     async def job(generator, closed):
