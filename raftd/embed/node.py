@@ -513,6 +513,9 @@ class Node:
 
         If the job raises, the node hands leadership over, and does so whenever it is elected again
         until the program asks for another term. The iteration ends when the node is closed.
+
+        As with any generator, it also ends once a wait for a term is cancelled or interrupted, as
+        by ``asyncio.wait_for(anext(terms), 5)``. Call ``leadership()`` again after that.
         """
         return self._leadership.terms()
 
