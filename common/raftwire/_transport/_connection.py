@@ -37,7 +37,10 @@ _WRITE_POLL_S: Final = 0.001
 """A greenlet polls instead: its wait in ``send`` could end in a child, which would then write."""
 
 _WAIT_MAX_S: Final = 3600.0
-"""Sockets take no infinite timeout."""
+"""Locks take no infinite timeout."""
+
+_READ_MAX_S: Final = 1.0
+"""A signal that arrives just before ``recv``, or in another thread, is handled only after it."""
 
 _connections: Final[set[ref[Connection]]] = set()
 """Not a WeakSet: its callback is in Python, and would swallow an interrupt."""
@@ -155,7 +158,7 @@ class Connection:
         """Wait for bytes and add their responses to the inbox, or mark the channel as closed."""
         sock, channel = self._sock, self.channel
         assert sock is not None
-        seconds = min(seconds, _WAIT_MAX_S) if seconds > 0 else 0.0
+        seconds = min(seconds, _READ_MAX_S) if seconds > 0 else 0.0
         due = monotonic() + seconds if seconds else inf
         try:
             if seconds != self._timeout:

@@ -601,3 +601,24 @@ lease.grant().revoke()
 
 def test_a_forked_child_can_use_a_lease_that_its_parent_is_granting(single):
     subprocess.run([sys.executable, "-c", FORK_IN_GRANT, single], check=True, timeout=DEADLINE)
+
+
+SIGNAL_IN_THREAD = """
+import signal, sys, threading, time, raftwire
+
+def interrupt(main=threading.get_ident()):
+    waits = 0
+    while waits < 20:
+        waits = (waits + 1) * (sys._current_frames()[main].f_code.co_name == "read")
+        time.sleep(0.005)
+    signal.pthread_kill(threading.get_ident(), signal.SIGUSR1)
+
+signal.signal(signal.SIGUSR1, lambda *_: sys.exit())
+changes = raftwire.Client(sys.argv[1], timeout=60).kv.watch("idle")
+threading.Thread(target=interrupt).start()
+sys.exit(next(changes))
+"""
+
+
+def test_a_signal_that_interrupts_no_system_call_ends_an_idle_watch(single):
+    subprocess.run([sys.executable, "-c", SIGNAL_IN_THREAD, single], check=True, timeout=DEADLINE)
