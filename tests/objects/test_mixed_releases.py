@@ -398,3 +398,13 @@ def test_the_default_of_a_field_with_an_alias_changes(default, alias, config, ke
     cluster = Cluster(release(source.format(3)))
     deploy(cluster, release(source.format(4)), 1)
     run(cluster, f"assert [Job().n, Job(4).n, Job(**{{{key!r}: 4}}).n] == [3, 4, 4]")
+
+
+def test_a_model_that_a_pydantic_dataclass_makes_has_the_recorded_default():
+    source = (
+        "@raftd.storable\nclass Limit(pydantic.BaseModel): n: int = {}\n"
+        "@raftd.storable\n@pydantic.dataclasses.dataclass\nclass Job: limit: Limit"
+    )
+    cluster = Cluster(release(source.format(3)))
+    deploy(cluster, release(source.format(4)), 1)
+    run(cluster, "self.held = [Job({}), Job(limit={'n': 4}), Job(Limit())]")

@@ -30,8 +30,8 @@ def follow(schemas: dict[str, Schema]) -> None:
     forms = [form for form in forms if isinstance(form, classes.Record)]
     differing = [form for form in forms if _differences(form, schemas[form.name])]
     if any(isinstance(form, classes.Model) for form in differing):
-        # One model makes those in its fields without calling their constructors.
-        differing += [form for form in forms if isinstance(form, classes.Model)]
+        # Pydantic makes the models in fields without calling their constructors.
+        differing += [form for form in forms if isinstance(form, classes.Record) and form.validates]
     for form in differing:
         if isinstance(form, classes.Record) and not form.follows_log:
             form.follows_log = True
@@ -86,6 +86,8 @@ def _wrap_constructor(form: classes.Record) -> None:
         return result
 
     setattr(kind, *(("__new__", staticmethod(construct)) if is_tuple else ("__init__", construct)))
+    if form.validates:
+        kind.__init__ = _setting_defaults(kind.__init__)
 
 
 def _wrap_model(form: classes.Record) -> None:
