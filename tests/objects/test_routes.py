@@ -12,6 +12,7 @@ import types
 import pytest
 
 import raftd
+from raftd.objects.apply import executor
 from raftd.objects.state.runner import run_read
 from tests.objects.changes.reach import _warnings
 
@@ -264,3 +265,11 @@ def test_reads_follow_a_large_dict_to_which_a_thread_adds_other_keys(holding):
     fresh(one, "self._a['down'], self._own()")
     table["new"] = 2
     assert fresh(one, "[self._a['down'], self._a['new']]") == [[1], 2]
+
+
+def test_a_call_empties_a_cache_that_is_filled_just_before_its_commit(holding, monkeypatch):
+    one, commit = holding(items=[], _memo={}), executor.commit
+    read = functools.partial(one.root.read, "self._memo.setdefault('n', len(self.items))")
+    monkeypatch.setattr(executor, "commit", lambda *args: (_in_a_thread(read)(), commit(*args)))
+    one.call("run", "self.items.append(1), self._memo.clear()")
+    assert read() == 1

@@ -258,7 +258,7 @@ class Executor:
         if drafts := transaction.changed_drafts():
             self._checksum = store_changes(context, self._state, drafts, self._checksum)
             self._revision = transaction.revision
-        if drafts or transaction.stale:
+        if drafts or transaction.stale or (transaction.used and self._state.has_traces):
             commit(transaction, drafts)
 
     def _initialize(self, context: ApplyContext, command: Command) -> None:

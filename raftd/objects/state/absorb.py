@@ -19,7 +19,7 @@ from raftd.objects.state.base import (
     layout,
 )
 from raftd.objects.state.caches import left_by_reads
-from raftd.objects.state.private import Fingerprint, belongs_to_process, class_values
+from raftd.objects.state.private import Fingerprint, belongs_to_process
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
 
@@ -125,16 +125,11 @@ class _Collector:
     def _note_resets(self, instance: Stateful, scope: Scope, path: str) -> None:
         """Note the caches that the call has reset, as with ``self._total = None``."""
         stale = self._transaction.stale
-        state = self._state
-        kind: type = type(instance)
         for name in scope.assigned:
             if name[0] == "_":
                 stale.append((path, name))
-        # The call's copy lacks what reads have added, so ``clear()`` may not have changed it.
-        for name in scope.fetched | scope.assigned if state.untraced or state.handed_out else ():
-            is_filled = (path, name) in state.untraced or (path, name) in state.handed_out
-            if is_filled and (name[0] == "_" or name in class_values(kind)):
-                stale.append((path, name))
+        if scope.fetched:
+            self._transaction.used.append((path, scope.fetched, scope.assigned))
         if scope.invalidated:
             stale += [(path, name) for name in scope.invalidated & layout(type(instance)).caches]
 

@@ -29,6 +29,7 @@ from raftd.objects.state.base import (
 )
 from raftd.objects.state.caches import is_from_read, left_by_reads
 from raftd.objects.state.history import RowChange
+from raftd.objects.state.private import class_values
 from raftd.objects.state.shapes import is_record
 from raftd.objects.state.state import State
 from raftd.objects.state.timers import Timers
@@ -46,12 +47,15 @@ def commit(transaction: ObjectTransaction, drafts: Drafts, *, announce: bool = T
     state = transaction.state
     if not drafts and not transaction.written:
         with state.lock:
+            _note_used_caches(transaction)
             _refresh(transaction)
         return
     changes = _changes(transaction, drafts) if announce else []
     written = transaction.written
     grown: list[str] = []  # The objects that have a new attribute.
     with state.lock:
+        if transaction.used and state.has_traces:
+            _note_used_caches(transaction)
         for path, draft in drafts:
             if path in state.objects and any(
                 draft.base.rows.get(name, DELETED) == DELETED for name in draft.writes
@@ -102,6 +106,20 @@ def empty_caches(state: State) -> None:
         if path in state.objects:
             update.reset(path, name)
     update.run()
+
+
+def _note_used_caches(transaction: ObjectTransaction) -> None:
+    """Mark the filled caches that a call has used; ``clear()`` does not change its empty copy.
+
+    The state's lock is held, because until the commit a read fills them from the former values.
+    """
+    state = transaction.state
+    for path, fetched, assigned in transaction.used:
+        kind: type = type(state.objects[path])
+        for name in fetched | assigned:
+            is_filled = (path, name) in state.untraced or (path, name) in state.handed_out
+            if is_filled and (name[0] == "_" or name in class_values(kind)):
+                transaction.stale.append((path, name))
 
 
 def _refresh(transaction: ObjectTransaction) -> None:

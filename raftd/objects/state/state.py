@@ -70,6 +70,11 @@ class State:
         self._waiters: set[Callable[[], object]] = set()
         _STATES.add(self)
 
+    @property
+    def has_traces(self) -> bool:
+        """Whether the program's objects may differ from those that a call gets."""
+        return bool(self.untraced or self.handed_out)
+
     def row(self, path: str) -> bytes | None:
         """Return the row of the attribute at ``path``."""
         parent, _, name = path.rpartition(".")

@@ -57,6 +57,8 @@ class ObjectTransaction:
         # The same for those that the call has reset, where no row shows it. A read may have put a
         # value into the program's object.
         self.stale: list[tuple[str, str]] = []
+        # The path of each working copy, and the names that the method has fetched and assigned.
+        self.used: list[tuple[str, set[str], set[str]]] = []
         self.copies: dict[str, Stateful] = {}  # The working copies, by path.
         self.loans: list[Loan] = []  # Of the lazy lists that the method has got.
         self.listed: dict[tuple[str, str], int] = {}  # See `carried.is_listed`.
