@@ -53,3 +53,18 @@ def left_by_reads(state: State) -> list[Attribute]:
     with state.lock:
         traces = {key: state.traces.get(key) for key in list(state.untraced)}
         return [key for key, trace in traces.items() if not (trace and trace.check_shared())]
+
+
+def note_parts(state: State, keys: set[Attribute]) -> None:
+    """Note that attributes may be parts of one cache, such as an index and its "built" flag."""
+    group = keys.union(*(state.caches.get(key, ()) for key in keys))
+    if len(group) > 1:
+        state.caches.update(dict.fromkeys(group, group))
+
+
+def other_parts(state: State, key: Attribute) -> set[Attribute]:
+    """Return the attributes that must be reset together with this one."""
+    if key not in state.caches:
+        return set()
+    filled = (set(left_by_reads(state)) - state.from_setters) | state.handed_out
+    return (state.caches[key] & filled) - {key}

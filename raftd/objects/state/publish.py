@@ -6,7 +6,7 @@ both up to date with the same functions, so a running member has what a restarte
 
 import operator
 from collections import deque
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from itertools import starmap
 from typing import Any
 
@@ -27,11 +27,11 @@ from raftd.objects.state.base import (
     layout,
     removal,
 )
-from raftd.objects.state.caches import is_from_read, left_by_reads
+from raftd.objects.state.caches import is_from_read, left_by_reads, other_parts
 from raftd.objects.state.history import RowChange
 from raftd.objects.state.private import class_values
 from raftd.objects.state.shapes import is_record
-from raftd.objects.state.state import State
+from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.timers import Timers
 from raftd.objects.state.transaction import Drafts, ObjectTransaction
 from raftd.objects.state.visits import Saved
@@ -91,9 +91,17 @@ def show(state: State, schemas: dict[str, Schema]) -> None:
 
 def restore(state: State) -> None:
     """Undo what the program has changed in place; the state's lock is held."""
+    if keys := state.handed_out.copy():
+        state.handed_out -= keys
+        for key in list(keys) if state.caches else ():
+            keys |= other_parts(state, key)
+        reset(state, keys)
+
+
+def reset(state: State, keys: Iterable[Attribute]) -> None:
+    """Give attributes the values that a call would get; the state's lock is held."""
     update = _Update(state)
-    for path, name in list(state.handed_out):
-        state.handed_out.discard((path, name))
+    for path, name in keys:
         if path in state.objects:
             update.reset(path, name)
     update.run()
@@ -101,11 +109,7 @@ def restore(state: State) -> None:
 
 def empty_caches(state: State) -> None:
     """Undo what reads have left, because a snapshot does not tell which calls it stands for."""
-    update = _Update(state)
-    for path, name in set(left_by_reads(state)) - state.from_setters:
-        if path in state.objects:
-            update.reset(path, name)
-    update.run()
+    reset(state, set(left_by_reads(state)) - state.from_setters)
 
 
 def _note_used_caches(transaction: ObjectTransaction) -> None:
@@ -120,16 +124,13 @@ def _note_used_caches(transaction: ObjectTransaction) -> None:
             is_filled = (path, name) in state.untraced or (path, name) in state.handed_out
             if is_filled and (name[0] == "_" or name in class_values(kind)):
                 transaction.stale.append((path, name))
+                if name in fetched:  # A mere assignment does to the cache what the program means.
+                    transaction.stale += other_parts(state, (path, name))
 
 
 def _refresh(transaction: ObjectTransaction) -> None:
     """Undo what reads have left in the attributes that a call has reset."""
-    state = transaction.state
-    update = _Update(state)
-    for path, name in sorted(set(transaction.stale).difference(transaction.written)):
-        if path in state.objects:
-            update.reset(path, name)
-    update.run()
+    reset(transaction.state, sorted(set(transaction.stale).difference(transaction.written)))
 
 
 def _update_objects(
@@ -264,6 +265,7 @@ class _Update:
         state = self._state
         instance, row = state.objects[path], state.tables[path].rows[name]
         state.read_aids.pop((path, name), None)
+        state.handed_out.discard((path, name))
         if name[0] == "_" and name not in state.shadowed.setdefault(path, {}):
             own = state.untraced.pop((path, name), None)
             state.shadowed[path][name] = self._value(instance, name) if own is None else own

@@ -26,7 +26,7 @@ from raftd.objects.state.base import (
     layout,
 )
 from raftd.objects.state.lazy import NeedsLists
-from raftd.objects.state.publish import restore
+from raftd.objects.state.publish import reset, restore
 from raftd.objects.state.shapes import has_been
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
@@ -236,9 +236,15 @@ def run_read(state: State, name: str, args: list[Any], kwargs: dict[str, Any]) -
         return method(instance)  # It takes the lock only briefly.
     if is_built_in(type(instance)) or spec.name in _BUILT_IN_READS:
         return read_here(state, method, instance, *args, **kwargs)
-    with state.lock, Watch(state, is_fresh=True):
+    with state.lock:
         restore(state)
-        return read_here(state, method, instance, *args, **kwargs)
+        watch = Watch(state, is_fresh=True)
+        try:
+            with watch:
+                return read_here(state, method, instance, *args, **kwargs)
+        finally:
+            if watch.to_undo:
+                reset(state, watch.to_undo)
 
 
 def _place(instance: Stateful) -> Place:

@@ -61,6 +61,7 @@ class State:
         self.untraced: dict[Attribute, tuple[Any, ...]] = {}
         self.from_setters: set[Attribute] = set()  # Those of them that are no caches.
         self.traces: dict[Attribute, Any] = {}  # For some of those; see `visits.Trace`.
+        self.caches: dict[Attribute, set[Attribute]] = {}  # See `caches.note_parts`.
         self.read_aids: dict[Attribute, Any] = {}  # See `visits.Aids`.
         self.aliases: dict[Attribute, set[Any]] = {}  # See `aliases`.
         # By id: the path and value of objects that ``__init__`` made, and that rows replaced.

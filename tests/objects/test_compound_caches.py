@@ -1,0 +1,101 @@
+"""A cache that consists of several attributes is right after any order of reads and calls."""
+
+import random
+
+import pytest
+
+import raftd
+from raftd.objects.state.publish import restore
+from raftd.objects.state.runner import run_read
+
+
+class Numbers(raftd.Replicated):
+    """Each read returns the numbers from ``least`` on."""
+
+    def __init__(self):
+        self.all = [0]
+        self._is_built, self._key, self._value = False, None, None
+        self._list, self._set, self._memo = [], set(), {}
+
+    def _from(self, least):
+        return [n for n in self.all if n >= least]
+
+    @raftd.replicated
+    def add(self, n, upkeep):
+        self.all.append(n)
+        exec(upkeep)
+
+    @raftd.readonly
+    def assigned(self, least):
+        if not self._is_built:
+            self._value, self._is_built = list(self.all), True
+        return self._value[least:]
+
+    @raftd.readonly
+    def extended(self, least):
+        if not self._is_built:
+            self._list.extend(self.all)
+            self._is_built = True
+        return self._list[least:]
+
+    @raftd.readonly
+    def indexed(self, least):
+        if not self._is_built:
+            self._set.update(self.all)
+            self._is_built = True
+        return sorted(self._set)[least:]
+
+    @raftd.readonly
+    def last(self, least):
+        if least != self._key:
+            self._key, self._value = least, self._from(least) or None
+        return self._value or []
+
+    @raftd.readonly
+    def recent(self, least):
+        if least not in self._memo:
+            self._memo[least] = self._from(least)
+            self._list.append(least)
+            if len(self._list) > 2:
+                del self._memo[self._list.pop(0)]
+        return self._memo[least]
+
+
+@pytest.mark.parametrize(
+    ("read", "upkeep"),
+    [
+        ("assigned", "self._is_built = False"),
+        ("assigned", "if self._value: self._value.append(n)"),
+        ("extended", "if self._is_built: self._list.append(n)"),
+        ("extended", "self._is_built = False; self._list.clear()"),
+        ("extended", "self._is_built, self._list = False, []"),
+        ("indexed", "self._set.add(n)"),
+        ("indexed", "self._set.add(n)\nif n == 2: self._is_built = False"),
+        ("last", "self._key = None"),
+        ("recent", "while self._list: del self._memo[self._list.pop()]"),
+        ("recent", "for k in list(self._memo): del self._memo[k]; self._list.remove(k)"),
+    ],
+)
+def test_reads_answer_as_without_the_cache(member, read, upkeep):
+    for seed in range(10):
+        one, rng, size = member(Numbers, 4), random.Random(seed), 1
+        state = one.machine.state
+        for step in rng.choices(["plain", "fresh", "call", "barrier"], [4, 2, 1, 1], k=60):
+            least = rng.choice([0, 1, 99])
+            if step == "call":
+                one.call("add", size, upkeep)
+                size += 1
+            elif step == "barrier":
+                restore(state)
+            elif step == "fresh":
+                assert run_read(state, read, [least], {}) == [*range(least, size)], seed
+            else:
+                assert getattr(one.root, read)(least) == [*range(least, size)], seed
+
+
+def test_a_call_keeps_the_cache_of_another_read(member):
+    one = member(Numbers, 4)
+    one.root.recent(0)
+    one.root.last(0)
+    one.call("add", 1, "self._memo.clear()")
+    assert (one.root._list, one.root._value) == ([], [0])
