@@ -309,10 +309,33 @@ class SnapshotStore:
     async def remove_if_damaged(
         self, file: SnapshotFile, in_thread: Callable[[Callable[[], bool]], Awaitable[bool]]
     ) -> None:
-        """Verify a snapshot, and delete it unless it is intact."""
-        with contextlib.suppress(FileNotFoundError):  # A newer one has displaced it.
-            if not await in_thread(file.is_intact):
+        """Verify a snapshot, and delete it unless it is accessible and intact."""
+        try:
+            is_intact = await in_thread(file.is_intact)
+        except OSError as error:
+            if not self._remove_if_inaccessible(file, error):
+                raise
+        else:
+            if not is_intact:
                 self.remove_damaged(file)
+
+    @contextlib.contextmanager
+    def open(self, file: SnapshotFile) -> Iterator[BinaryIO]:
+        """Open a snapshot; if it is inaccessible, delete it and raise OSError."""
+        with contextlib.ExitStack() as opened:
+            try:
+                stream = opened.enter_context(open_file(file.path))
+            except OSError as error:
+                self._remove_if_inaccessible(file, error)
+                raise
+            yield stream
+
+    def _remove_if_inaccessible(self, file: SnapshotFile, error: OSError) -> bool:
+        """Delete a snapshot if a new file may cure the error; return whether it may."""
+        if error.errno not in (errno.ENOENT, errno.EACCES, errno.EPERM, errno.EIO):
+            return False
+        self.remove(file)
+        return True
 
     def read_chunk(self, file: SnapshotFile, stream: BinaryIO, size: int) -> bytes:
         """Read up to ``size`` more bytes; if they are lost, delete the file and raise OSError."""

@@ -15,7 +15,7 @@ from raft.eraftpb import Message
 from raftd.consensus.flush import Threads
 from raftd.consensus.loop import RaftLoop
 from raftd.duties.witnesses import Witnesses
-from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, open_file
+from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore
 from raftd.transport.dial import Dialer, OnFrame
 from raftwire.errors import Code
 from raftwire.limits import SNAPSHOT_CHUNK_BYTES_MAX
@@ -160,7 +160,7 @@ class Sender:
         transport.set_write_buffer_limits(high=BUFFERED_BYTES_MAX)
         with contextlib.ExitStack() as opened:
             opened.callback(dialer.reset)  # Chunks that are still queued would only load the link.
-            source = opened.enter_context(open_file(file.path))
+            source = opened.enter_context(self._files.open(file))
             offer = SnapshotOffer(
                 id=file.id,
                 metadata=message.snapshot.metadata,

@@ -12,7 +12,6 @@ from raftd.consensus.health import why_not_serving
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import HandlerGroup
 from raftd.service.watch import require_sound
-from raftd.snapshot.files import open_file
 from raftd.snapshot.snapshots import info_of
 from raftd.state_machine.applier import ApplyOutcome
 from raftd.state_machine.hosted import read_refusal
@@ -95,7 +94,7 @@ class DataService(HandlerGroup):
             info.timeline.origin, info.timeline.above = restored.origin, restored.above
         digest = hashlib.sha256()
         # Open from here on: it stays readable when a newer one takes its place.
-        with open_file(file.path) as source:
+        with self._member.snapshots.files.open(file) as source:
             if not forced:
                 require_sound(self._member)
             yield pb.SnapshotSaveReply(snapshot=info, stale=stale)

@@ -76,3 +76,28 @@ def test_a_repair_saves_the_state():
         cluster.outvote(3)
         damage_snapshot(cluster[3], make_unreadable)
         assert value_in(raftctl("repair", "--yes", node=cluster[3])["backup"]) == faulty.WRONG
+
+
+DENIES_ACCESS = BAD_SECTORS.replace(
+    "return Unreadable(io.FileIO(path))", "raise OSError(errno.EACCES, 'Permission denied')"
+)
+
+
+def test_a_file_that_cannot_be_opened_is_replaced(short_dir):
+    with Incident() as cluster:
+        for node_id in (1, 3):
+            cluster[node_id].customize(DENIES_ACCESS)
+        cluster.start()
+        cluster.lead(1)
+        cluster[2].kill()
+        cluster.go_on_without_the_log(1, 3)
+        damage_snapshot(cluster[1], make_unreadable)
+        cluster.start(2)
+        cluster.check_sound(k1="right")
+
+        cluster.outvote(3)
+        backup = ("snapshot", "save", "--force", str(short_dir / "backup"))
+        raftctl(*backup, node=cluster[3])
+        for path in (cluster[3].data_dir / "snapshots").iterdir():
+            make_unreadable(path)
+        raftctl("repair", "--yes", node=cluster[3])
