@@ -125,6 +125,14 @@ class SoundnessService(HandlerGroup):
         request = Request(id=1, deadline_ms=REQUEST_TIMEOUT_MS_MAX, repair={"send_from": at_least})
         patience = _ASK_AGAIN_SECONDS
         while (response := await self._ask_source(caller, source, request, patience)) is None:
+            facts = self._view.facts()
+            if source in facts.refusals and source in facts.lagging:  # It stores nothing.
+                refusal = facts.refusals[source]
+                raise AdminError(
+                    Code.QUOTA,
+                    f"node {source} has sent no snapshot: {refusal.text}",
+                    hint=f"on node {source}: {refusal.advice}",
+                )
             patience *= 2  # It may be writing a large snapshot.
         if response.HasField("error"):
             raise error_from_message(response.error)

@@ -273,3 +273,35 @@ def test_a_backup_during_the_transfer_does_not_displace_the_received_file(short_
             cluster.catch_up()
             raftctl("snapshot", "save", "--force", short_dir / "backup", node=node)
             assert running.result(DEADLINE).node == 3
+
+
+DISK_HANGS_IN_A_SNAPSHOT = """
+import threading, time
+from raftd.snapshot.make import SnapshotWriter
+from raftd.storage.rocksdb import RocksStore
+
+hangs = threading.Event()
+
+def finish(self):
+    hangs.set()
+    time.sleep(3600)
+
+def sync(self, sync=RocksStore.sync):
+    # Slow flushes move to a thread, so the node goes on reporting.
+    in_thread = threading.current_thread() is not threading.main_thread()
+    time.sleep(3600 if in_thread and hangs.is_set() else 0.02)
+    return sync(self)
+
+SnapshotWriter.finish, RocksStore.sync = finish, sync
+"""
+
+
+def test_it_asks_another_member_if_the_disk_of_the_source_hangs():
+    with ThreadPoolExecutor() as pool, Incident(5) as cluster:
+        cluster[2].customize(DISK_HANGS_IN_A_SNAPSHOT)
+        with start_outvoted(cluster).client(DEADLINE) as client:
+            wait_for("node 2 to be chosen", lambda: client.repair(dry_run=True).source == 2)
+            running = pool.submit(client.repair, timeout=DEADLINE)
+            wait_for("the repair", lambda: cluster.put("load") and running.done())
+            assert running.result().source != 2
+        cluster[2].kill()
