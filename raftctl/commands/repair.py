@@ -48,7 +48,12 @@ def repair(
         session.confirm(f"Replace the state of node {plan.node}?")
     with Bars(out, "repair") as bars:
         bars.update(0, 0, 0, f"node {plan.node} is being repaired")
-        done = session.call(admin.repair(timeout=None), timeout=_REPAIR_TIMEOUT)
+        try:
+            done = session.call(admin.repair(timeout=None), timeout=_REPAIR_TIMEOUT)
+        except CtlError as error:
+            if error.code in (Code.TIMEOUT_UNKNOWN, Code.CONNECTION_LOST_UNKNOWN):
+                error.hint = "the repair may still be running: repeat the command to wait for it"
+            raise
     if done.node != plan.node and done.unchanged:
         raise CtlError(
             Code.PRECONDITION,

@@ -412,3 +412,17 @@ def test_it_shares_the_saving_of_the_state_with_a_snapshot_of_the_leader(short_d
         assert "cannot be saved" not in cluster[3].log_path.read_text()
         cluster.check_sound(balance="right")
         assert value_in(backup) == faulty.WRONG
+
+
+def test_after_a_timeout_it_advises_repeating_the_command(short_dir):
+    (hold := short_dir / "hold").touch()
+    with Incident() as cluster:
+        node = cluster[3]
+        node.customize(SNAPSHOTS_WAIT.format(str(hold)))
+        cluster.start()
+        cluster.outvote(3)
+        command = ("repair", "--yes", "--timeout", "1s")
+        wait_for("the advice", lambda: "repeat the command to wait" in on(node, *command).err)
+        hold.unlink()
+        raftctl("repair", "--yes", node=node)
+        cluster.check_sound(balance="right")
