@@ -73,6 +73,16 @@ def rolled_back_at_leader(group: Group) -> None:
     group.lose_messages()
 
 
+def stranded(group: Group) -> None:
+    """A new voter leads in term 3, and its Rollback is in no other log."""
+    joint(group)
+    leader = group.model.settings.learners[0]
+    group.does(leader, "campaign")
+    group.settle()
+    group.does(leader, "rollback")
+    group.lose_messages()
+
+
 def rolled_back(group: Group) -> None:
     """A first change was begun and rolled back, and everyone has applied that."""
     joint(group)
@@ -115,6 +125,7 @@ BEGUN = "Begin is committed"
 FINALIZED = "Finalize is committed"
 ROLLED_BACK = "Rollback is committed"
 FORCED = "a campaign for rollback is won"
+INHERITED = "a new voter is elected with a Rollback in its log"
 TWICE = "two more leaders are elected"
 GOES_ON = "an entry is committed after Rollback"
 ADVANCED = "anything is committed after Begin"
@@ -135,6 +146,16 @@ def _won_for_rollback(history: History, model: Model) -> bool:
     )
 
 
+def _won_as_new_voter(history: History, model: Model) -> bool:
+    entries, kinds = model.entries.entries, model.entries.kinds
+    return len(model.settings.targets) == 1 and any(
+        kinds[number] is ChangeKind.ROLLBACK and entries[number].term < election.term
+        for election in history.elections
+        if election.leader not in model.settings.voters
+        for number in election.log
+    )
+
+
 def _after(history: History, model: Model, kind: ChangeKind) -> bool:
     kinds = _kinds(history, model)
     return kind in kinds and kinds.index(kind) < len(kinds) - 1
@@ -145,6 +166,7 @@ MILESTONES: Milestones = {
     FINALIZED: lambda history, model: ChangeKind.FINALIZE in _kinds(history, model),
     ROLLED_BACK: lambda history, model: ChangeKind.ROLLBACK in _kinds(history, model),
     FORCED: _won_for_rollback,
+    INHERITED: _won_as_new_voter,
     TWICE: lambda history, model: len(history.elections) > 2,
     GOES_ON: lambda history, model: _after(history, model, ChangeKind.ROLLBACK),
     ADVANCED: lambda history, model: _after(history, model, ChangeKind.BEGIN),
@@ -304,6 +326,15 @@ SCENARIOS: tuple[Scenario, ...] = (
         Network.PROMPT,
         states=600_000,
         sees=_sees(TWICE, ROLLED_BACK, FORCED),
+    ),
+    Scenario(
+        "stranded",
+        "{1,2} to {2,3}, Rollback in the log of the new voter alone, which may campaign with it",
+        replace(_SHIFT, max_term=5, max_log=7),
+        stranded,
+        Network.PROMPT,
+        states=300_000,
+        sees=_sees(INHERITED, ROLLED_BACK, FORCED),
     ),
     Scenario(
         "leader-leaves",

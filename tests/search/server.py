@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from raft import Config, ProgressState, RawNode, SnapshotStatus, StateRole
+from raft._state import ChangeKind
 from raft.eraftpb import (
     ConfChange,
     ConfState,
@@ -209,9 +210,9 @@ class Disk:
 class Event(NamedTuple):
     """Something that happens to a node by itself; `argument` is the target of a transfer, or such.
 
-    Kinds: campaign, campaign for rollback, power loss, kill, flush, apply, compact, propose,
-    begin, change one, finalize, rollback, beat, transfer, end transfer, check quorum, hear no
-    leader, members elect no leader; tell of lost snapshots (in `calm`).
+    Kinds: campaign, campaign for rollback, campaign as new voter, power loss, kill, flush, apply,
+    compact, propose, begin, change one, finalize, rollback, beat, transfer, end transfer, check
+    quorum, hear no leader, members elect no leader; tell of lost snapshots (in `calm`).
     """
 
     kind: str
@@ -304,6 +305,8 @@ class Server:
             yield Event("campaign")
             if settings.rollback and raft.prs.is_in_membership_change():
                 yield Event("campaign for rollback")
+                if raft.in_log_after_begin(ChangeKind.ROLLBACK) and not raft.promotable():
+                    yield Event("campaign as new voter")
 
     def _leader_events(self) -> Iterator[Event]:
         settings, raft = self.settings, self.raw.raft
@@ -341,6 +344,8 @@ class Server:
                 raw.campaign()
             elif kind == "campaign for rollback":
                 raw.campaign_for_rollback()
+            elif kind == "campaign as new voter":
+                raw.raft.hup(rollback=True)
             elif kind == "begin":
                 raw.propose_membership_change(
                     self.settings.targets[event.argument],

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from tests.search.explore import explore
@@ -10,6 +12,7 @@ from tests.search.scenarios import (
     FINALIZED,
     FORCED,
     GOES_ON,
+    INHERITED,
     MILESTONES,
     ROLLED_BACK,
     SCENARIOS,
@@ -17,6 +20,7 @@ from tests.search.scenarios import (
     Start,
     elected,
     joint_without,
+    stranded,
 )
 from tests.search.server import Settings
 
@@ -42,10 +46,11 @@ TRIO = Settings(voters=(1, 2, 3), learners=(4, 5), targets=(((3, 4, 5), ()),), m
     ("settings", "start", "sees", "never"),
     [
         (PAIR, elected, {FINALIZED, ROLLED_BACK, FORCED}, set()),
+        (replace(PAIR, max_term=4), stranded, {INHERITED, ROLLED_BACK, FORCED}, set()),
         (OLD_PAIR, joint_without(3, 4), {ROLLED_BACK, FORCED, GOES_ON}, {FINALIZED}),
         (TRIO, joint_without(1, 4, 5), {ROLLED_BACK, FORCED, GOES_ON}, {FINALIZED}),
     ],
-    ids=["a change from one node to another", "new majority dead", "and the leader"],
+    ids=["a change from one node to another", "stranded", "new majority dead", "and the leader"],
 )
 def test_a_small_cluster_has_no_violation(
     settings: Settings, start: Start, sees: set[str], never: set[str]
