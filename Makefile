@@ -190,7 +190,7 @@ $(eval $(call long,fuzz,tests.fuzz,feed the decoders and the core with damaged b
 .PHONY: long
 long: setup
 	@$(BIN)/python -m pytest -q -m long --timeout 1800 $(ARGS)
-HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too slow for make test (30 min)
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too slow for make test (40 min)
 
 .PHONY: upgrade
 upgrade: setup

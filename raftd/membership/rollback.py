@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import random
 from collections.abc import Callable, Collection
-from functools import partial
 from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, majority
@@ -99,12 +98,15 @@ class StrandedRollback:
     def __init__(self, node: RaftLoop) -> None:
         self._node = node
         self._next_at = 0.0
+        self._latest = 0, 0  # The latest Rollback reported since the last attempt: term, index.
 
     def heard(self, peer_id: int, report: LogReport) -> None:
         """Campaign for the rollback soon, if a member's report shows that only that can help."""
         node, old = self._node, self._node.raft.prs.configuration.voters
         if report.rollback_index and node.id in old:
-            self._soon(partial(self._campaign, report.rollback_term, report.rollback_index))
+            # Reports are periodic, so that of an overruled Rollback can come first every time.
+            self._latest = max(self._latest, (report.rollback_term, report.rollback_index))
+            self._soon(self._campaign)
         # Release 0.3.0 reports no last index, and would vote without the other new voters' reports.
         elif report.incomplete and report.last_index and peer_id in old and self._is_stranded():
             self._soon(self._campaign_as_new_voter)
@@ -133,8 +135,9 @@ class StrandedRollback:
             with contextlib.suppress(AdminError):
                 node.call(lambda: raft.hup(rollback=True))
 
-    def _campaign(self, term: int, index: int) -> None:
+    def _campaign(self) -> None:
         node, log = self._node, self._node.raft.raft_log
+        (term, index), self._latest = self._latest, (0, 0)
         # Otherwise a later leader has decided against that entry.
         is_newest = (term, index) > (log.last_term(), log.last_index())
         if self._is_leaderless() and is_newest and not node.lost_entries.risks_writes(term):
