@@ -128,7 +128,9 @@ def can_roll_back(facts: Facts) -> bool:
     """Return whether `raftctl member abort` would undo a joint configuration, and then serve."""
     if not facts.config.voters_outgoing or facts.ending:
         return False
-    return assess(_for_election(facts), facts.voter_sets[-1]).spare >= 0
+    # A member whose data differs still votes, and stores entries.
+    judged = replace(_for_election(facts), differing=(), outvoted={})
+    return assess(judged, facts.voter_sets[-1]).spare >= 0
 
 
 def _for_election(facts: Facts) -> Facts:

@@ -72,3 +72,12 @@ def test_an_abort_is_advised_only_if_it_can_succeed(missing, ending, aborts):
     advice = found.reasons[0].advice
     assert ("member abort" in advice, "raftctl-recover" in advice) == (aborts, not aborts)
     assert not any("member replace" in reason.advice for reason in found.reasons)
+
+
+@pytest.mark.parametrize("leader", [0, 1])
+@pytest.mark.parametrize("wrong", [{"differing": [3]}, {"outvoted": {3: 7}}])
+def test_a_voter_whose_data_differs_counts_for_an_abort(leader, wrong):
+    missing = dict.fromkeys((2, 4, 5), "down")
+    advice = judge(facts(config=JOINT, leader=leader, missing=missing, **wrong)).reasons[0].advice
+    assert "member abort" in advice
+    assert "raftctl-recover" not in advice
