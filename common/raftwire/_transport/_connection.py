@@ -74,7 +74,7 @@ class Connection:
         if url is None:
             self._sock = connect(endpoint)
             return
-        due = inf
+        due, method = inf, None
         try:
             addresses = numeric_addresses(url) or _look_up(url, deadline, waits)
             for left, (family, address) in zip(
@@ -86,16 +86,16 @@ class Connection:
                     waits.check()
                     seconds = connect_limit(deadline - monotonic(), left, unproven=unproven)
                     sock.settimeout(seconds)
-                    due = monotonic() + seconds
+                    due, method = monotonic() + seconds, sock.connect
                     sock.connect(address)
                 except OSError as error:
-                    raise_if_interrupt(error, due)
+                    raise_if_interrupt(error, due, method)
                     if left == 1:
                         raise
                 else:
                     return
         except OSError as error:
-            raise_if_interrupt(error, due)
+            raise_if_interrupt(error, due, method)
             raise cannot_connect(endpoint, error) from None
 
     def close(self) -> None:
@@ -142,7 +142,7 @@ class Connection:
                 self._timeout, seconds = seconds, 0.0 if polls else _WRITE_SLICE_S
                 view = view[sock.send(view) :]
             except OSError as error:
-                raise_if_interrupt(error, due)
+                raise_if_interrupt(error, due, sock.send)
                 if not _is_wait_over(error):
                     # Responses that the node sent before it closed are still to be read.
                     return False
@@ -169,7 +169,7 @@ class Connection:
                 sock.recv(1, socket.MSG_PEEK)
             data = sock.recv(RECEIVE_BYTES) if self.pid == getpid() else b""
         except OSError as error:
-            raise_if_interrupt(error, due)
+            raise_if_interrupt(error, due, sock.recv)
             if _is_wait_over(error):
                 return
             data = b""

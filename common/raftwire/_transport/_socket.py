@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from errno import EACCES, EAGAIN, ECONNREFUSED, ENOENT, EPERM, errorcode
 from math import inf
 from time import monotonic
+from types import BuiltinMethodType
 from typing import Any, Final
 
 from raftwire.credentials import credentials_of, trusted_owner
@@ -30,17 +31,18 @@ _SOCKET_PACKAGES: Final = ("raftwire", "gevent", "eventlet", "socks")
 Address = tuple[socket.AddressFamily, Any]
 
 
-def raise_if_interrupt(error: OSError, due: float = inf) -> None:
+def raise_if_interrupt(error: OSError, due: float = inf, method: object = None) -> None:
     """Raise an exception again that is the program's, such as an alarm's ``TimeoutError``.
 
     ``due`` is when the socket's own timeout passes, which a wrapper of any package may then raise.
+    A ``method`` of the socket that is in C has no wrapper, so the time does not count for it.
     """
     if error.errno is not None or (trace := error.__traceback__) is None:
         return
     if isinstance(error, TimeoutError):
         if error.args != ("timed out",):
             raise error  # That of a ``gevent.Timeout`` comes from gevent's code, too.
-        if monotonic() >= due:
+        if monotonic() >= due and not isinstance(method, BuiltinMethodType):
             return
     while trace.tb_next is not None:
         trace = trace.tb_next

@@ -622,3 +622,26 @@ sys.exit(next(changes))
 
 def test_a_signal_that_interrupts_no_system_call_ends_an_idle_watch(single):
     subprocess.run([sys.executable, "-c", SIGNAL_IN_THREAD, single], check=True, timeout=DEADLINE)
+
+
+ALARM_AT_TIMEOUT = """
+import signal, sys, time, raftwire
+
+def alarm(_, frame):
+    if frame.f_code.co_name == "read":
+        time.sleep(frame.f_locals["seconds"])
+        raise TimeoutError("timed out")
+    signal.setitimer(signal.ITIMER_REAL, 0.1)
+
+changes = raftwire.Client(sys.argv[1], timeout=60).kv.watch("idle")
+signal.signal(signal.SIGALRM, alarm)
+try:
+    signal.setitimer(signal.ITIMER_REAL, 0.1)
+    sys.exit(next(changes))
+except TimeoutError:
+    pass
+"""
+
+
+def test_an_alarm_may_coincide_with_the_timeout_of_the_socket(single):
+    subprocess.run([sys.executable, "-c", ALARM_AT_TIMEOUT, single], check=True, timeout=DEADLINE)
