@@ -12,7 +12,6 @@ from collections.abc import (
     Iterator,
 )
 from contextlib import suppress
-from functools import partial
 from itertools import chain
 from typing import Any, Self, TypeVar
 from zlib import crc32
@@ -38,6 +37,21 @@ def _check_not_interrupted(stream: Stream[Any], waits: Waits) -> None:
         )
 
 
+class _End(Iterator[Any]):
+    """Has no items, and raises if the generator before it was interrupted."""
+
+    def __init__(self, stream: Stream[Any], items: Generator[Any], waits: Waits) -> None:
+        self._stream, self._items, self._waits = stream, items, waits
+
+    def __next__(self) -> Any:
+        _check_not_interrupted(self._stream, self._waits)
+        raise StopIteration
+
+    def close(self) -> None:
+        self._items.close()
+        self._stream.has_ended = True  # A generator that has not begun cannot record it.
+
+
 class _Checked(chain[T]):
     """A generator and then a check, with no Python call per item. ``yield from`` uses ``close``."""
 
@@ -61,9 +75,10 @@ class Items(Iterator[T]):
         self._waits = waits or Waits()
         self._stream = stream
         self._items = items
-        check: Callable[[], T | None] = partial(_check_not_interrupted, stream, self._waits)
-        self._checked = _Checked(items, iter(check, None))
-        self._checked.close = items.close
+        end = _End(stream, items, self._waits)
+        self._checked: _Checked[T] = _Checked(items, end)
+        # This also keeps both alive: a chain drops an iterator even while another thread is in it.
+        self._checked.close = end.close
 
     def __iter__(self) -> Iterator[T]:
         return self._checked

@@ -1,6 +1,8 @@
 """A watch can start before its first ``next``."""
 
 import asyncio
+import subprocess
+import sys
 
 import pytest
 
@@ -112,3 +114,28 @@ def test_closing_a_generator_closes_the_watch_that_it_yields_from(client):
     next(generator := delegate())
     generator.close()
     assert next(changes, None) is None
+
+
+def test_an_iterator_that_is_closed_before_its_first_item_is_empty(client):
+    (changes := iter(client.kv.watch("unread"))).close()
+    assert list(changes) == []
+
+
+TWO_READERS = """
+import sys, threading, raftwire
+
+def read_meanwhile(frame, event, _):
+    if event == "call" and frame.f_code.co_name == "_check_not_interrupted":
+        (other := threading.Thread(target=list, args=(pairs,))).start()
+        other.join()
+
+pairs = iter(raftwire.Client(sys.argv[1]).kv.range("nothing"))
+sys.setprofile(read_meanwhile)
+assert list(pairs) == []
+"""
+
+
+def test_two_threads_reach_the_end_of_an_iteration_together(single):
+    """In development mode, Python crashes at each use of freed memory."""
+    command = [sys.executable, "-X", "dev", "-c", TWO_READERS, single]
+    subprocess.run(command, check=True, timeout=DEADLINE)
