@@ -14,7 +14,7 @@ from raftd.embed import host
 from raftd.member import Member
 from raftd.service.answers import refused_by_machine
 from raftd.state_machine.applier import Applied, ApplyOutcome
-from raftwire._transport._waits import new_rlock
+from raftwire._transport._waits import BLOCK_MAX_S, new_rlock
 from raftwire.errors import AdminError, Code
 from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
 
@@ -60,7 +60,8 @@ class _BlockingCall(Generic[T]):
             self._task.cancel()
 
     def wait(self) -> None:
-        self._running.acquire()
+        while not self._running.acquire(True, BLOCK_MAX_S):
+            pass
 
     def result(self) -> T:
         assert self._task is not None

@@ -432,3 +432,28 @@ def test_objects_expect_no_node_after_a_failed_start(short_dir):
 
 def test_a_cancelled_async_with_does_not_close_the_node_of_a_later_start(short_dir):
     run(SHARED + ENTERED_AGAIN.replace("async with node", "with node"), short_dir)
+
+
+SIGNAL_IN_THREAD = """
+import signal, time
+
+def signal_in_wait(main=threading.get_ident()):
+    waits = 0
+    while waits < 20:
+        waits = (waits + 1) * (sys._current_frames()[main].f_code.co_name == "wait")
+        time.sleep(0.005)
+    signal.pthread_kill(threading.get_ident(), signal.SIGUSR1)
+
+signal.signal(signal.SIGUSR1, lambda *_: sys.exit())
+threading.Thread(target=signal_in_wait, daemon=True).start()
+"""
+
+
+def test_a_signal_that_interrupts_no_system_call_ends_the_wait_for_a_term(short_dir):
+    leading = "node.start(); next(terms := node.leadership())"
+    run(leading + SIGNAL_IN_THREAD + "sys.exit(next(terms))", short_dir)
+
+
+def test_a_signal_that_interrupts_no_system_call_ends_the_wait_for_a_member(short_dir):
+    joining = f"2, join='127.0.0.1:{free_port()}', listen=sys.argv[1], **options"
+    run(f"{SIGNAL_IN_THREAD}raftd.BlockingNode({joining}).start(); sys.exit(1)", short_dir)

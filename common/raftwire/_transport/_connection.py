@@ -25,7 +25,7 @@ from raftwire._transport._socket import (
     resolve,
     tcp_socket,
 )
-from raftwire._transport._waits import Waits, Wakeup, start_thread
+from raftwire._transport._waits import BLOCK_MAX_S, Waits, Wakeup, start_thread
 from raftwire.admin import Call, Response
 from raftwire.endpoints import Url
 from raftwire.errors import AdminError
@@ -35,12 +35,6 @@ _WRITE_SLICE_S: Final = 0.02
 
 _WRITE_POLL_S: Final = 0.001
 """A greenlet polls instead: its wait in ``send`` could end in a child, which would then write."""
-
-_WAIT_MAX_S: Final = 3600.0
-"""Locks take no infinite timeout."""
-
-_READ_MAX_S: Final = 1.0
-"""A signal that arrives just before ``recv``, or in another thread, is handled only after it."""
 
 _connections: Final[set[ref[Connection]]] = set()
 """Not a WeakSet: its callback is in Python, and would swallow an interrupt."""
@@ -158,7 +152,7 @@ class Connection:
         """Wait for bytes and add their responses to the inbox, or mark the channel as closed."""
         sock, channel = self._sock, self.channel
         assert sock is not None
-        seconds = min(seconds, _READ_MAX_S) if seconds > 0 else 0.0
+        seconds = min(seconds, BLOCK_MAX_S) if seconds > 0 else 0.0
         due = monotonic() + seconds if seconds else inf
         try:
             if seconds != self._timeout:
@@ -260,7 +254,7 @@ def _look_up(url: Url, deadline: float, waits: Waits) -> list[Address]:
         if "interpreter shutdown" not in str(error):
             raise
         return resolve(url)
-    waits.sleep(min(deadline - monotonic(), _WAIT_MAX_S), done)
+    waits.sleep(deadline - monotonic(), done)
     if not result:
         raise socket.gaierror(socket.EAI_AGAIN, "the resolver did not answer in time")
     if isinstance(result[0], OSError):

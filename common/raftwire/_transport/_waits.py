@@ -8,9 +8,13 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import Any, cast
+from time import monotonic
+from typing import Any, Final, cast
 
 from raftwire.errors import AdminError, Code, Outcome
+
+BLOCK_MAX_S: Final = 1.0
+"""A signal that comes just before a blocking call, or in another thread, is handled after it."""
 
 
 class Waits:
@@ -84,7 +88,12 @@ class Wakeup:
 
     def wait(self, seconds: float) -> None:
         """Wait until it is set, or the time is up."""
-        self._lock.acquire(timeout=min(max(0.0, seconds), threading.TIMEOUT_MAX))
+        deadline = monotonic() + seconds
+        while seconds > BLOCK_MAX_S:
+            if self._lock.acquire(timeout=BLOCK_MAX_S):
+                return
+            seconds = deadline - monotonic()
+        self._lock.acquire(timeout=max(0.0, seconds))
 
 
 class _RLock(_thread.RLock):  # type: ignore[misc]
