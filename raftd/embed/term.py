@@ -21,9 +21,11 @@ class _Block:
 
 
 def _owner(caller: FrameType) -> object:
-    """Return the frame or the AsyncExitStack that enters or leaves a block."""
-    is_stack = caller.f_code.co_qualname.startswith("AsyncExitStack.")
-    return caller.f_locals["self"] if is_stack else caller
+    """Identify the frame or the AsyncExitStack that enters or leaves a block."""
+    if not caller.f_code.co_qualname.startswith("AsyncExitStack."):
+        return caller
+    stack = caller.f_locals["self"]
+    return getattr(stack, "_exit_callbacks", stack)  # `pop_all` moves them to another stack.
 
 
 class Term(int):

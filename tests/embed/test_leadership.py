@@ -121,3 +121,17 @@ def test_another_task_closes_a_generator_inside_a_term(start, has_stack):
             term.resign()  # It ends the job, and must not cancel this task.
 
     asyncio.run(main())
+
+
+def test_another_task_closes_the_stack_to_which_a_term_was_moved(start):
+    term = next(start().node(1).leadership())
+
+    async def main():
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(term)
+            kept = stack.pop_all()
+        await asyncio.create_task(kept.aclose())
+        term.end()  # It must not cancel this task.
+        await asyncio.sleep(0)
+
+    asyncio.run(main())
