@@ -201,7 +201,8 @@ import socket, time
 from concurrent.futures import ThreadPoolExecutor
 
 with ThreadPoolExecutor() as threads:
-    writing = threads.submit(node.kv.put, "k", "v", timeout=30)
+    # It may reach the node that fails, whose socket listens before its port is bound.
+    writing = threads.submit(node.kv.put, "k", "v", timeout=30, idempotency_key="once")
     while not node.client._waits.wakers:
         time.sleep(0.01)
     with socket.create_server(("127.0.0.1", int(sys.argv[1].split(":")[1]))):
