@@ -141,7 +141,7 @@ class NodeLink(ObjectRoute):
             self._end_waiting()
             await self.access.wait_for(lambda: versions.current >= ROWS_VERSION)
 
-    async def _store_initial_values(self) -> None:
+    async def _store_initial_values(self, retries: Retries | None = None) -> None:
         access = self.access
         versions = access.running().versions
         # Schemas and shapes come first: they say which fields and attributes every member knows.
@@ -150,7 +150,8 @@ class NodeLink(ObjectRoute):
             command = make(self._state, features_at(versions.current))
             try:
                 if command is not None:
-                    await access.propose(command, "", self.timeout, self._name)
+                    seconds = self.timeout if retries is None else retries.seconds
+                    await access.propose(command, "", seconds, self._name)
             except AdminError as error:
                 if error.code != Code.TOO_LARGE:
                     raise
@@ -234,7 +235,7 @@ class NodeLink(ObjectRoute):
             yield self._confirm_once(retries)
         if self._is_postponed:
             with suppress(AdminError):  # The call meets the same obstacle.
-                yield self._store_initial_values()
+                yield self._store_initial_values(retries)
         return self.access.running().versions.current
 
     def send(self, retries: Retries, command: bytes) -> Steps[bytes | None]:
