@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import urllib.request
+import uuid
 from contextlib import suppress
 from http.client import HTTPException
 
@@ -169,7 +170,8 @@ class Notebook(Server):
     """A notebook's kernel, whose first cell is the program."""
 
     def start(self):
-        self.manager = KernelManager(connection_file=str(self.folder / f"{self.port}.json"))
+        # A new name each time: the former manager deletes its file whenever it is collected.
+        self.manager = KernelManager(connection_file=str(self.folder / f"{uuid.uuid4()}.json"))
         with self.output.open("ab") as out:
             self.manager.start_kernel(cwd=self.folder, env=self.variables, stdout=out, stderr=out)
         self.process = self.manager.provisioner.process

@@ -145,7 +145,8 @@ def test_the_advice_for_a_start_cell_that_is_run_twice_works(start, short_dir):
     cell = (short_dir / "program.py").read_text()
     advice = notebook.run(cell)["evalue"]
     assert "another node of this process" in advice
-    cell = advice.rpartition("begin the cell with: ")[2] + "\n" + cell
+    line = advice.rpartition("begin the cell with: ")[2].partition(" (for a raftd.Node")[0]
+    cell = f"{line}\n{cell}"
     notebook.reload()
     assert [notebook.run(cell)["status"] for _ in range(2)] == ["ok", "ok"]
 
