@@ -142,7 +142,8 @@ class Keeper(BaseKeeper):
     def join(self) -> None:
         """Wait for the thread, and so for ``on_lost``, unless that is the caller."""
         can_run = not (self.is_inherited or sys.is_finalizing() or in_node_thread())
-        if can_run and self._thread is not threading.current_thread():
+        # A signal handler or another thread may release before the thread has started.
+        if can_run and self._thread is not threading.current_thread() and self._thread.is_alive():
             self._thread.join()
 
     def _lose(self, reason: str) -> None:

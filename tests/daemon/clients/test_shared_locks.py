@@ -304,3 +304,16 @@ def test_the_loops_of_several_threads_share_a_lock(single, name, threads):
             return await asyncio.to_thread(other.exception, DEADLINE)
 
     assert isinstance(asyncio.run(cancel_from_here()), AdminError)
+
+
+def test_another_thread_may_release_before_acquire_has_returned(client, name, threads, monkeypatch):
+    def release_first(thread):
+        assert lock.locked()
+        threads.submit(lock.release).result(DEADLINE)
+        thread.start()
+        thread.join()
+
+    monkeypatch.setattr("raftwire._locks._keeper.start_thread", release_first)
+    lock = client.lock(name)
+    assert lock.acquire()
+    assert (lock.locked(), lock.lost.is_set(), client.holder(name)) == (False, False, None)
