@@ -158,7 +158,7 @@ class Attempts:
         self._backoff = min(self._backoff * 2, _BACKOFF_MAX_S)
         if error.code == Code.CONNECT and self.deadline - now > 2 * _RECONNECT_S:
             delay = min(delay, self.deadline - now - _RECONNECT_S)  # The last moments count too.
-        if now + delay >= self.deadline:
+        if not now + delay < self.deadline:  # Also if the timeout is nan.
             raise self.final(error)
         return delay
 

@@ -227,6 +227,12 @@ def test_a_negative_timeout_counts_as_zero(members):
     check(run_all(calls, -60), 0, refused(Code.NO_QUORUM))
 
 
+def test_a_timeout_of_nan_does_not_wait_for_a_node_for_ever(members):
+    with pytest.raises(AdminError) as raised, Client(members.socket(1)) as client:
+        client.kv.get("k", timeout=float("nan"))
+    assert raised.value.code == Code.CONNECT
+
+
 def test_the_majority_has_gone(members):
     members.start(1, 2, 3)
     members.nodes[1].ready(timeout=DEADLINE)
