@@ -408,3 +408,31 @@ def test_a_model_that_a_pydantic_dataclass_makes_has_the_recorded_default():
     cluster = Cluster(release(source.format(3)))
     deploy(cluster, release(source.format(4)), 1)
     run(cluster, "self.held = [Job({}), Job(limit={'n': 4}), Job(Limit())]")
+
+
+@pytest.mark.parametrize(
+    "holder",
+    [
+        "class Job(pydantic.BaseModel)",
+        "class Job(pydantic.BaseModel, defer_build=True)",
+        "@pydantic.dataclasses.dataclass\nclass Job",
+    ],
+)
+@pytest.mark.parametrize(
+    "inner",
+    [
+        "@dataclasses.dataclass\nclass Limit: n: int = {}",
+        "@dataclasses.dataclass\nclass Limit: n: int = dataclasses.field(default_factory=lambda:{})",
+        "@pydantic.dataclasses.dataclass\nclass Limit: n: int = {}",
+        "class Limit(typing.NamedTuple): n: int = {}",
+    ],
+)
+def test_a_class_that_pydantic_builds_from_a_dict_has_the_recorded_default(holder, inner):
+    source = f"import typing\n@raftd.storable\n{inner}\n@raftd.storable\n{holder}: all: list[Limit]"
+    cluster = Cluster(release(source.format(3)))
+    made = "[each.n for each in Job(all=[{}, {'n': 4}, Limit()]).all]"
+    deploy(cluster, release(source.format(4)), 1)
+    run(cluster, f"assert {made} == [3, 4, 3]")
+    assert eval(made, vars(cluster.nodes[0].program.enter())) == [4, 4, 4]
+    deploy(cluster, release(source.format(4)))
+    run(cluster, f"assert {made} == [4, 4, 4]")

@@ -10,7 +10,7 @@ import inspect
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from raftd.objects.format import classes
+from raftd.objects.format import classes, pydantic_fields
 from raftd.objects.format.codec import decode, own_schema, text_of
 from raftd.objects.format.features import applying
 from raftd.objects.format.placeholders import hand_over
@@ -29,6 +29,10 @@ def follow(schemas: dict[str, Schema]) -> None:
     forms = [form for form in list(classes.BY_TYPE.values()) if form.name in schemas]
     forms = [form for form in forms if isinstance(form, classes.Record)]
     differing = [form for form in forms if _differences(form, schemas[form.name])]
+    if built := {form.kind for form in differing if not isinstance(form, classes.Model)}:
+        for form in list(classes.BY_TYPE.values()):
+            if isinstance(form, classes.Record) and form.validates:
+                pydantic_fields.redirect_defaults(form.kind, built, _default)
     if any(isinstance(form, classes.Model) for form in differing):
         # Pydantic makes the models in fields without calling their constructors.
         differing += [form for form in forms if isinstance(form, classes.Record) and form.validates]
@@ -54,6 +58,11 @@ def _in_effect(kind: type) -> dict[str, bytes]:
     form = classes.BY_TYPE.get(kind)
     schema = form and applying.version and applying.schemas.get(form.name)
     return _differences(form, schema) if form and schema else {}
+
+
+def _default(kind: type, name: str, own: Callable[..., Any], *data: Any) -> Any:
+    recorded = _in_effect(kind).get(name)
+    return own(*data) if recorded is None else hand_over(decode(recorded))
 
 
 def _has_own_default(form: classes.Form, instance: Any, name: str) -> bool:

@@ -2,7 +2,9 @@
 
 import copy
 import sys
+from collections.abc import Callable, Hashable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 
@@ -29,3 +31,54 @@ def keywords(kind: type, own: str, field: Any) -> list[str]:
     # The last one yields to all others, also to a path into another argument.
     found = [*aliases, own] if by_name else aliases
     return [each for each in found if type(each) is str] if type(found[-1]) is str else []
+
+
+def redirect_defaults(holder: Any, kinds: set[type], default: Callable[..., Any]) -> None:
+    """Let a class of pydantic ask for the defaults of dataclasses and named tuples that it builds.
+
+    Its validator has them compiled in, and the result does not show which fields were given.
+
+    Args:
+        default: Takes one of ``kinds``, the name of a field, and its own factory with any argument.
+    """
+    done = vars(holder).get("_raftd_redirected", set())
+    configs: dict[Any, Any] = {}
+
+    def rewrite(node: Any, owner: Any = None, name: str = "") -> Any:
+        if type(node) in (list, tuple):
+            return type(node)(rewrite(each, owner) for each in node)
+        if type(node) is not dict:
+            return node
+        if isinstance(kind := node.get("cls", node.get("function")), type):
+            owner, configs[kind] = kind, node.get("config")
+        made = {
+            key: each
+            if node.get("type") == key == "default"
+            else rewrite(each, owner, node.get("name", ""))
+            for key, each in node.items()
+        }
+        if name and node.get("type") == "default" and owner in kinds | done:
+            own = made.get("default_factory") or partial(_unshared, made.pop("default", None))
+            made["default_factory"] = partial(default, owner, name, own)
+        return made
+
+    try:
+        schema = rewrite(dict(holder.__pydantic_core_schema__))
+    except sys.modules["pydantic"].PydanticUserError:
+        return  # It is not fully defined, so it builds nothing.
+    if not (kinds & configs.keys()) - done:
+        return
+    # Pydantic would reuse the validator of each class that is complete.
+    complete = [kind for kind in configs if vars(kind).get("__pydantic_complete__")]
+    try:
+        for kind in complete:
+            kind.__pydantic_complete__ = False
+        validator = sys.modules["pydantic_core"].SchemaValidator(schema, configs.get(holder))
+    finally:
+        for kind in complete:
+            kind.__pydantic_complete__ = True
+    holder.__pydantic_validator__, holder._raftd_redirected = validator, kinds | done
+
+
+def _unshared(default: Any) -> Any:
+    return default if isinstance(default, Hashable) else copy.deepcopy(default)
