@@ -7,6 +7,7 @@ import pytest
 import raftd
 from raftd.objects.state.publish import restore
 from raftd.objects.state.runner import run_read
+from tests.objects.changes import caches
 
 
 class Numbers(raftd.Replicated):
@@ -99,3 +100,19 @@ def test_a_call_keeps_the_cache_of_another_read(member):
     one.root.last(0)
     one.call("add", 1, "self._memo.clear()")
     assert (one.root._list, one.root._value) == ([], [0])
+
+
+@pytest.mark.parametrize("pattern", caches.PATTERNS)
+@pytest.mark.usefixtures("declared")
+def test_all_short_sequences(pattern):
+    read, upkeeps = caches.PATTERNS[pattern]
+    for upkeep in upkeeps:
+        caches.check(read, upkeep, 2)
+
+
+def test_a_linearizable_read_keeps_a_container_that_the_program_holds(member):
+    one = member(Numbers, 4)
+    one.root.assigned(0)
+    held = one.root._list
+    run_read(one.machine.state, "extended", [0], {})
+    assert one.root._list is held

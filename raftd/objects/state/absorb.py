@@ -128,7 +128,7 @@ class _Collector:
         for name in scope.assigned:
             if name[0] == "_":
                 stale.append((path, name))
-        if scope.fetched:
+        if scope.fetched or scope.assigned:
             self._transaction.used.append((path, scope.fetched, scope.assigned))
         if scope.invalidated:
             stale += [(path, name) for name in scope.invalidated & layout(type(instance)).caches]

@@ -14,11 +14,11 @@ from functools import lru_cache, partial, wraps
 from typing import Any, Final
 
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import decode, is_scalar
-from raftd.objects.format.features import applying, using_schemas
+from raftd.objects.format.codec import is_scalar
+from raftd.objects.format.features import applying
 from raftd.objects.format.placeholders import hand_over
-from raftd.objects.format.tables import DELETED, OBJECT
-from raftd.objects.state import aliases, caches, private
+from raftd.objects.format.tables import OBJECT
+from raftd.objects.state import aliases, caches, private, publish
 from raftd.objects.state.attributes import Attributes
 from raftd.objects.state.base import Place, Scope, Stateful, attributes_of, dict_of, layout
 from raftd.objects.state.state import Attribute, State
@@ -52,14 +52,9 @@ class Watch:
     Args:
         is_fresh: It is a linearizable read.
         setter: The name of the property, for a warning.
-
-    Attributes:
-        to_undo: The attributes that it has assigned for all to see, while other changes of it were
-            hidden. Plain reads would get half of an update.
     """
 
     __slots__ = (
-        "_assigned",
         "_groups",
         "_hidden",
         "_is_fresh",
@@ -70,7 +65,6 @@ class Watch:
         "_traces",
         "_used",
         "_visits",
-        "to_undo",
     )
 
     def __init__(self, state: State, *, is_fresh: bool = False, setter: str = "") -> None:
@@ -78,9 +72,7 @@ class Watch:
         self._is_fresh = is_fresh
         self._setter = setter
         self._used: dict[Attribute, Stateful] = {}  # Those that had no trace before.
-        self._seen: set[Attribute] = set()  # The other private ones, including stored ones.
-        self._assigned: tuple[Attribute, ...] = ()  # Stored ones that still had their stored value.
-        self.to_undo: tuple[Attribute, ...] = ()
+        self._seen: set[Attribute] = set()  # All private ones that it has used.
         self._traces: set[Trace] = set()
         self._visits: dict[Attribute, Visit] = {}
         self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it has assigned to the others.
@@ -98,7 +90,7 @@ class Watch:
             trace.after_read()
         for key in self._used:
             state.traces.pop(key, None)
-        changed, has_hidden = set(), bool(self._hidden)
+        changed, hidden_visits = set(), {}
         for key, visit in self._visits.items():
             if visit.is_costly and key in self._used:
                 _warn_of_cost(_where(state, *key))
@@ -113,8 +105,7 @@ class Watch:
                 is_shared = state.read_aids.pop(key, None) is not visit.aids
                 state.traces[key] = Trace(visit.value, paths[:LARGE_ITEMS], is_shared=is_shared)
             elif key in state.untraced:
-                state.untraced[key] = (visit.undo(),)
-                has_hidden = True
+                hidden_visits[key] = visit
         for key, instance in self._used.items():
             if (before := state.untraced.get(key)) is None:
                 continue
@@ -134,19 +125,25 @@ class Watch:
                 holder.traces[alias] = state.traces.get(key)
                 holder.read_aids.pop(alias, None)
                 holder.aliases.pop(alias, None)
-        if ((self._used and state.untraced) or self._assigned) and not self._setter:
-            self._note_cache(has_hidden)
+        if len(self._seen) > 1 and not self._setter:
+            caches.note_parts(state, self._seen)
+            if self._is_fresh:
+                self._keep_whole()
+        for key, visit in hidden_visits.items():
+            state.untraced[key] = (visit.undo(),)
 
-    def _note_cache(self, has_hidden: bool) -> None:
-        """Keep the attributes that this read has filled in step with each other."""
+    def _keep_whole(self) -> None:
+        """Let plain reads see the whole cache of a linearizable read, if they see a part of it."""
         state = self._state
-        if filled := {*self._assigned, *(self._used.keys() & state.untraced.keys())}:
-            filled.update(key for key in self._seen - filled if _differs_from_row(state, key))
-            caches.note_parts(state, filled | (self._seen & state.untraced.keys()))
-            if has_hidden:  # A container with a trace may be one that the program holds too.
-                self.to_undo = tuple(
-                    key for key in filled if key not in self._used or key not in state.traces
-                )
+        hidden = {key for key in self._seen if self._hides(key)}
+        visible = (self._used.keys() & state.untraced.keys()) | (self._seen & state.handed_out)
+        if hidden and any(caches.is_filled(state, key) for key in visible):
+            others = caches.whole(state, hidden) - self._seen
+            left = {
+                key: self._hidden.get(key, Saved(state.untraced[key]).copy)
+                for key in hidden - state.from_setters
+            }
+            publish.reset(state, others, left)
 
     def _save_aliases(self, key: Attribute) -> None:
         if key in self._groups or key not in self._state.aliases:
@@ -164,6 +161,7 @@ class Watch:
     def get(self, instance: Stateful, key: Attribute, fetch: _Fetch) -> Any:
         """Return a private attribute that is not stored."""
         state = self._state
+        self._seen.add(key)
         self._save_aliases(key)
         if self._hides(key):
             if not (found := self._hidden.get(key, state.untraced[key])):
@@ -194,19 +192,11 @@ class Watch:
 
     def get_stored(self, key: Attribute, value: Any) -> Any:
         """Return a stored attribute, so that it is decoded again only if it may have changed."""
-        if key[1][0] == "_":
-            self._seen.add(key)
         visit = self._visits.get(key)
         if visit.value is value if visit else self._is_fresh and is_large(value):
             return self.visit(key, value, can_reload=True)
         self._state.handed_out.add(key)
         return value
-
-    def set_stored(self, key: Attribute) -> None:
-        """Note that a private attribute that is stored is about to be assigned."""
-        self._seen.add(key)
-        if key not in self._state.handed_out:
-            self._assigned += (key,)
 
     def visit(self, key: Attribute, value: Any, *, can_reload: bool = False) -> Any:
         if key not in self._visits:
@@ -216,6 +206,7 @@ class Watch:
 
     def set(self, instance: Stateful, key: Attribute, value: tuple[Any, ...]) -> bool:
         """Note an assignment or a deletion; return whether that is all that must be done."""
+        self._seen.add(key)
         if self._hides(key):
             self._hidden[key] = value
             return True
@@ -234,21 +225,11 @@ class Watch:
     def _hides(self, key: Attribute) -> bool:
         if key not in self._state.untraced or key in self._used:
             return False
-        self._seen.add(key)
         trace = self._state.traces.get(key)
         if trace is not None and trace not in self._traces:
             self._traces.add(trace)
             trace.check_shared()
         return self._is_fresh and not (trace and trace.is_shared)
-
-
-def _differs_from_row(state: State, key: Attribute) -> bool:
-    row = state.row(join(*key))
-    if row is None or key not in state.handed_out:
-        return False
-    with using_schemas(state.schemas):
-        stored = () if row == DELETED or row[:1] == b"@" else (decode(row),)
-    return not are_equal(stored, private.present(state.objects[key[0]], key[1]))
 
 
 def run_watched(state: State, read: Callable[[], Any]) -> Any:
@@ -309,6 +290,8 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
         return fetch(instance, name)
     if not row.startswith(OBJECT):
         state.link.require_sound()
+    if name[0] == "_" and (watch := _current.watch) is not None and watch._state is state:
+        watch._seen.add((path, name))
     value = fetch(instance, name)
     if not is_scalar(value) and row[:1] != b"@" and state.initial is not None:
         if (watch := _current.watch) is not None and watch._state is state:
@@ -392,7 +375,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         return False
     if is_stored:
         if watch := _watch_of(instance, state, (path, name)):
-            watch.set_stored((path, name))
+            watch._seen.add((path, name))
         state.handed_out.add((path, name))
     elif watch := _watch_of(instance, state, (path, name)):
         return watch.set(instance, (path, name), value)

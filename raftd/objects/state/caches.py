@@ -1,14 +1,18 @@
-"""The values that reads have left in the `functools.cached_property` attributes of objects.
+"""The values that reads have left in private attributes and cached properties.
 
-Each member has other reads, so a replicated method never sees such a value. When the method
-invalidates the attribute of its working copy, the program's object loses its value too.
+Each member has other reads, so a replicated method never sees such a value. The attributes that
+reads fill and use together are one cache, which is kept or reset as a whole.
 """
 
 from typing import Any
 
+from raftd.objects.format.calls import join
+from raftd.objects.format.codec import decode
+from raftd.objects.format.features import using_schemas
 from raftd.objects.state.base import dict_of, layout
-from raftd.objects.state.private import belongs_to_process
+from raftd.objects.state.private import belongs_to_process, present
 from raftd.objects.state.state import Attribute, State
+from raftd.objects.state.visits import are_equal
 
 
 class WatchedAttributes(dict[str, Any]):
@@ -55,16 +59,29 @@ def left_by_reads(state: State) -> list[Attribute]:
         return [key for key, trace in traces.items() if not (trace and trace.check_shared())]
 
 
-def note_parts(state: State, keys: set[Attribute]) -> None:
-    """Note that attributes may be parts of one cache, such as an index and its "built" flag."""
+def note_parts(state: State, used: set[Attribute]) -> None:
+    """Note that the attributes which one read has used are one cache, as far as they are filled."""
+    keys = {key for key in used if key in state.untraced or key in state.handed_out}
     group = keys.union(*(state.caches.get(key, ()) for key in keys))
     if len(group) > 1:
         state.caches.update(dict.fromkeys(group, group))
 
 
-def other_parts(state: State, key: Attribute) -> set[Attribute]:
-    """Return the attributes that must be reset together with this one."""
-    if key not in state.caches:
-        return set()
-    filled = (set(left_by_reads(state)) - state.from_setters) | state.handed_out
-    return (state.caches[key] & filled) - {key}
+def is_filled(state: State, key: Attribute) -> bool:
+    """Return whether the program's object has another value than a call would get."""
+    row = state.row(join(*key))
+    if row is None or key not in state.handed_out:
+        return key in state.untraced
+    with using_schemas(state.schemas):
+        stored = () if row[:1] == b"@" else (decode(row),)
+    return not are_equal(stored, present(state.objects[key[0]], key[1]))
+
+
+def whole(state: State, keys: set[Attribute]) -> set[Attribute]:
+    """Return these attributes, and the other parts of the caches of those that are filled."""
+    found = set(keys)
+    for key in keys & state.caches.keys():
+        left = (set(left_by_reads(state)) - state.from_setters) | state.handed_out
+        if (others := (state.caches[key] & left) - found) and is_filled(state, key):
+            found |= others
+    return found

@@ -6,7 +6,7 @@ both up to date with the same functions, so a running member has what a restarte
 
 import operator
 from collections import deque
-from collections.abc import Container, Iterable
+from collections.abc import Container
 from itertools import starmap
 from typing import Any
 
@@ -27,7 +27,7 @@ from raftd.objects.state.base import (
     layout,
     removal,
 )
-from raftd.objects.state.caches import is_from_read, left_by_reads, other_parts
+from raftd.objects.state.caches import is_from_read, left_by_reads, whole
 from raftd.objects.state.history import RowChange
 from raftd.objects.state.private import class_values
 from raftd.objects.state.shapes import is_record
@@ -91,17 +91,25 @@ def show(state: State, schemas: dict[str, Schema]) -> None:
 
 def restore(state: State) -> None:
     """Undo what the program has changed in place; the state's lock is held."""
-    if keys := state.handed_out.copy():
+    if state.handed_out:
+        keys = whole(state, state.handed_out.copy())
         state.handed_out -= keys
-        for key in list(keys) if state.caches else ():
-            keys |= other_parts(state, key)
         reset(state, keys)
 
 
-def reset(state: State, keys: Iterable[Attribute]) -> None:
-    """Give attributes the values that a call would get; the state's lock is held."""
+def reset(
+    state: State, keys: set[Attribute], filled: dict[Attribute, tuple[Any, ...]] | None = None
+) -> None:
+    """Give attributes the values that a call would get; the state's lock is held.
+
+    Args:
+        filled: For further attributes: the value, or none, that plain reads get from now on.
+    """
     update = _Update(state)
-    for path, name in keys:
+    for (path, name), value in filled.items() if filled else ():
+        state.traces.pop((path, name), None)
+        update._set(state.objects[path], name, *value)
+    for path, name in sorted(keys):
         if path in state.objects:
             update.reset(path, name)
     update.run()
@@ -120,17 +128,24 @@ def _note_used_caches(transaction: ObjectTransaction) -> None:
     state = transaction.state
     for path, fetched, assigned in transaction.used:
         kind: type = type(state.objects[path])
-        for name in fetched | assigned:
-            is_filled = (path, name) in state.untraced or (path, name) in state.handed_out
-            if is_filled and (name[0] == "_" or name in class_values(kind)):
-                transaction.stale.append((path, name))
-                if name in fetched:  # A mere assignment does to the cache what the program means.
-                    transaction.stale += other_parts(state, (path, name))
+        used = {
+            (path, name)
+            for name in fetched | assigned
+            if name[0] == "_" or name in class_values(kind)
+        }
+        if "__dict__" in fetched:  # It may have looked for an attribute that only reads create.
+            used.update(
+                key
+                for key, was in list(state.untraced.items())
+                if key[0] == path and not was and key not in state.from_setters
+            )
+        if filled := {key for key in used if key in state.untraced or key in state.handed_out}:
+            transaction.stale += whole(state, filled)
 
 
 def _refresh(transaction: ObjectTransaction) -> None:
     """Undo what reads have left in the attributes that a call has reset."""
-    reset(transaction.state, sorted(set(transaction.stale).difference(transaction.written)))
+    reset(transaction.state, set(transaction.stale).difference(transaction.written))
 
 
 def _update_objects(

@@ -26,7 +26,7 @@ from raftd.objects.state.base import (
     layout,
 )
 from raftd.objects.state.lazy import NeedsLists
-from raftd.objects.state.publish import reset, restore
+from raftd.objects.state.publish import restore
 from raftd.objects.state.shapes import has_been
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
@@ -238,13 +238,8 @@ def run_read(state: State, name: str, args: list[Any], kwargs: dict[str, Any]) -
         return read_here(state, method, instance, *args, **kwargs)
     with state.lock:
         restore(state)
-        watch = Watch(state, is_fresh=True)
-        try:
-            with watch:
-                return read_here(state, method, instance, *args, **kwargs)
-        finally:
-            if watch.to_undo:
-                reset(state, watch.to_undo)
+        with Watch(state, is_fresh=True):
+            return read_here(state, method, instance, *args, **kwargs)
 
 
 def _place(instance: Stateful) -> Place:

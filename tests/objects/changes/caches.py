@@ -1,0 +1,137 @@
+"""The usual private caches under all short sequences of steps; the oracle is the uncached answer."""
+
+import itertools
+import textwrap
+
+from raftd.objects.state.runner import run_read
+from tests.objects.changes.cluster import Cluster, Wrong
+
+_SOURCE = """
+import collections, raftd
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        self.all = [0]
+        self._ok, self._key, self._value, self._list = False, None, None, []
+        self._memo = collections.OrderedDict()
+
+    def find(self, k):
+{read}
+
+    read = raftd.readonly(find)
+    getter = property(lambda self: self.find(0))
+
+    @raftd.replicated
+    def add(self, n):
+        self.all.append(n)
+{upkeep}
+"""
+_ON_MEMO = (
+    "self._memo = type(self._memo)()",
+    "self._memo.clear()",
+    "for k in range(n + 1): self._memo.pop(k, None)",
+    "self._memo.update({k: self.all[k:] for k in [0, *self._memo]})",
+)
+_ON_FLAG = ("self._ok = False; self._list.clear()", "if self._ok: self._list.append(n)")
+_ON_KEY = (
+    "self._key = None",
+    "self._key, self._list = 0, self.all[:]",
+    "if self._key is not None: self._key = None",
+)
+# A read that returns ``self.all[k:]``, and the ways in which a call keeps it right.
+PATTERNS = {
+    "memo in place": ("return self._memo.setdefault(k, self.all[k:])", _ON_MEMO),
+    "memo assigned": (
+        "self._memo = {k: self.all[k:], **self._memo}; return self._memo[k]",
+        _ON_MEMO,
+    ),
+    "flag and value assigned": (
+        "if not self._ok: self._ok, self._list = True, self.all[:]\nreturn self._list[k:]",
+        (*_ON_FLAG, "self._ok = False"),
+    ),
+    "flag and value in place": (
+        "if not self._ok: self._list.extend(self.all); self._ok = True\nreturn self._list[k:]",
+        (*_ON_FLAG, "self._ok, self._list = False, []"),
+    ),
+    "key and value assigned": (
+        "if k != self._key: self._key, self._list = k, self.all[k:]\nreturn self._list",
+        _ON_KEY,
+    ),
+    "key and value in place": (
+        "if k != self._key: self._key, self._list[:] = k, self.all[k:]\nreturn self._list",
+        _ON_KEY,
+    ),
+    "LRU of one dict": (
+        "self._memo.setdefault(k, self.all[k:]); self._memo.move_to_end(k)\n"
+        "if len(self._memo) > 1: self._memo.popitem(last=False)\nreturn self._memo[k]",
+        _ON_MEMO,
+    ),
+    "LRU of a dict and a list": (
+        "if k not in self._memo: self._memo[k] = self.all[k:]; self._list.append(k)\n"
+        "if len(self._list) > 1: del self._memo[self._list.pop(0)]\nreturn self._memo[k]",
+        (
+            "self._memo.clear(); self._list = []",
+            "while self._list: self._memo.pop(self._list.pop())",
+            "self._memo.update({k: self.all[k:] for k in self._memo})",
+        ),
+    ),
+    "lazy index in place": (
+        "if not self._ok: self._memo.update(dict.fromkeys(self.all)); self._ok = True\n"
+        "return sorted(self._memo)[k:]",
+        ("self._memo[n] = None", "self._ok = False"),
+    ),
+    "lazy index assigned": (
+        "self._value = self._value or set(self.all); return sorted(self._value)[k:]",
+        (
+            "self._value = None",
+            "if self._value: self._value.add(n)",
+            "self.find(0); self._value.add(n)",
+        ),
+    ),
+    "lazy attribute": (
+        "if not hasattr(self, '_new'): self._new = self.all[:]\nreturn self._new[k:]",
+        ("if hasattr(self, '_new'): del self._new", "vars(self).pop('_new', None)"),
+    ),
+}
+_READS = ("plain 9", "plain 0", "linearizable 9", "linearizable 0")
+_STEPS = (*_READS, "call", "restart", "snapshot")
+
+
+def _answer(node, way, k):
+    if way == "linearizable":
+        return run_read(node.machine.state, "read", [k], {})
+    return node.root.getter if way == "getter" else node.root.read(k)
+
+
+def check(read, upkeep, length):
+    """Try all sequences of this length, before and after a call has stored parts of the cache."""
+    read, upkeep = (textwrap.indent(each, " " * 8) for each in (read, upkeep))
+    cluster = Cluster(_SOURCE.format(read=read, upkeep=upkeep))
+    node = cluster.nodes[0]
+    disks, digests = [node.checkpoint()], [node.digest]  # Of a member that is never read.
+    for n in range(1, length + 2):
+        node.apply(b'["add",[%d],{},[]]' % n)
+        disks.append(node.checkpoint())
+        digests.append(node.digest)
+    for first, *steps in itertools.product((0, 1), *[_STEPS] * length):
+        n = first
+        node.restart(disks[n].clone())
+        for step in (*steps, *_READS):
+            n += step in ("call", "snapshot")
+            if step == "call":
+                node.apply(b'["add",[%d],{},[]]' % n)
+            elif step in _READS:
+                way, k = step.split()
+                if (found := _answer(node, way, int(k))) != [*range(int(k), n + 1)]:
+                    raise Wrong(f"{step} gives {found} with {first} calls and then {steps}")
+            else:
+                (node.restart if step == "restart" else node.install)(disks[n].clone())
+            if node.digest != digests[n]:
+                raise Wrong(f"members differ with {first} calls and then {steps}")
+
+
+def trials(length=3):
+    """Yield the name of each trial, a function that raises Wrong, and its arguments."""
+    for name, (read, upkeeps) in PATTERNS.items():
+        for upkeep in upkeeps:
+            yield f"cache, {name}: {upkeep}", check, (read, upkeep, length)
