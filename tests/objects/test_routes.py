@@ -1,6 +1,7 @@
 """Ways to an object's own copy that the generator lacks, and programs that must keep working."""
 
 import collections
+import contextlib
 import copy
 import functools
 import itertools
@@ -273,3 +274,30 @@ def test_a_call_empties_a_cache_that_is_filled_just_before_its_commit(holding, m
     monkeypatch.setattr(executor, "commit", lambda *args: (_in_a_thread(read)(), commit(*args)))
     one.call("run", "self.items.append(1), self._memo.clear()")
     assert read() == 1
+
+
+@contextlib.contextmanager
+def _paused(one, read):
+    """Hold a read in another thread at its ``self._own()``; its result is then in the list."""
+    reached, resume, results = threading.Event(), threading.Event(), []
+    one.root._own = lambda: (reached.set(), resume.wait(30) or results.append("blocked"))
+    one.root._own.resume = resume.set
+    thread = threading.Thread(target=lambda: results.append(read()))
+    thread.start()
+    try:
+        assert reached.wait(30)
+        yield results
+    finally:
+        resume.set()
+        thread.join()
+
+
+@pytest.mark.parametrize("read", [fresh, lambda one, code: one.root.read(code)])
+@pytest.mark.parametrize("size", [0, 600])
+@pytest.mark.parametrize("name", ["_a", "_alias"])
+def test_a_method_does_not_wait_for_a_read_that_waits_for_it(holding, read, size, name):
+    items = [0] * size
+    one = holding(_a=items, _alias=items)
+    with _paused(one, lambda: read(one, "self._a.append(1) or self._own() and 1")) as results:
+        assert one.call("run", f"len(self.{name}), self._own.resume()") == [size, None]
+    assert results == [1]

@@ -86,6 +86,24 @@ class Watch:
 
     def __exit__(self, *_: object) -> None:
         _current.watch, state = self._outer, self._state
+        if self._seen or self._visits:
+            with state.trace_lock:
+                state.watches.discard(self)
+                self._end()
+
+    def _see(self, key: Attribute) -> None:
+        self._seen.add(key)
+        self._state.watches.add(self)
+
+    def former(self, key: Attribute, value: Any) -> Any:
+        """Return a value without the changes that this read is making in it meanwhile."""
+        if (visit := self._visits.get(key)) is not None and visit.value is value:
+            return visit.former()
+        saved = self._groups.get(key, {}).get((self._state, key))
+        return value if saved is None else saved.copy
+
+    def _end(self) -> None:
+        state = self._state
         for trace in () if self._is_fresh else self._traces:
             trace.after_read()
         for key in self._used:
@@ -161,16 +179,22 @@ class Watch:
     def get(self, instance: Stateful, key: Attribute, fetch: _Fetch) -> Any:
         """Return a private attribute that is not stored."""
         state = self._state
-        self._seen.add(key)
-        self._save_aliases(key)
-        if self._hides(key):
-            if not (found := self._hidden.get(key, state.untraced[key])):
-                return _of_class(instance, key[1])
-            return found[0] if key in self._hidden else self.visit(key, found[0])
-        value = fetch(instance, key[1])
+        with state.trace_lock:
+            self._see(key)
+            self._save_aliases(key)
+            if self._hides(key):
+                if found := self._hidden.get(key, state.untraced[key]):
+                    return found[0] if key in self._hidden else self.visit(key, found[0])
+                fetch = _of_class
+            elif private.present(instance, key[1]):
+                return self._lend(instance, key, fetch(instance, key[1]))
+        return fetch(instance, key[1])
+
+    def _lend(self, instance: Stateful, key: Attribute, value: Any) -> Any:
+        state = self._state
         if key in self._visits and self._visits[key].value is value:
             return self.visit(key, value)
-        if not can_change(value) or key in state.untraced or not private.present(instance, key[1]):
+        if not can_change(value) or key in state.untraced:
             return value
         if type(value) is tuple and state.read_aids.setdefault(key, Aids()).is_constant(value):
             return value
@@ -206,13 +230,14 @@ class Watch:
 
     def set(self, instance: Stateful, key: Attribute, value: tuple[Any, ...]) -> bool:
         """Note an assignment or a deletion; return whether that is all that must be done."""
-        self._seen.add(key)
-        if self._hides(key):
-            self._hidden[key] = value
-            return True
-        if key not in self._state.untraced:
-            self._state.untraced[key] = private.present(instance, key[1])
-            self._use(instance, key)
+        with self._state.trace_lock:
+            self._see(key)
+            if self._hides(key):
+                self._hidden[key] = value
+                return True
+            if key not in self._state.untraced:
+                self._state.untraced[key] = private.present(instance, key[1])
+                self._use(instance, key)
         return False
 
     def _use(self, instance: Stateful, key: Attribute) -> None:
@@ -228,7 +253,7 @@ class Watch:
         trace = self._state.traces.get(key)
         if trace is not None and trace not in self._traces:
             self._traces.add(trace)
-            trace.check_shared()
+            caches.is_shared(self._state, key, self)
         return self._is_fresh and not (trace and trace.is_shared)
 
 
@@ -291,7 +316,7 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
     if not row.startswith(OBJECT):
         state.link.require_sound()
     if name[0] == "_" and (watch := _current.watch) is not None and watch._state is state:
-        watch._seen.add((path, name))
+        watch._see((path, name))
     value = fetch(instance, name)
     if not is_scalar(value) and row[:1] != b"@" and state.initial is not None:
         if (watch := _current.watch) is not None and watch._state is state:
@@ -375,7 +400,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         return False
     if is_stored:
         if watch := _watch_of(instance, state, (path, name)):
-            watch._seen.add((path, name))
+            watch._see((path, name))
         state.handed_out.add((path, name))
     elif watch := _watch_of(instance, state, (path, name)):
         return watch.set(instance, (path, name), value)

@@ -54,9 +54,16 @@ def is_from_read(state: State, path: str, name: str, value: Any) -> bool:
 
 def left_by_reads(state: State) -> list[Attribute]:
     """Return the attributes that reads or setters have changed, and the program has not."""
-    with state.lock:
-        traces = {key: state.traces.get(key) for key in list(state.untraced)}
-        return [key for key, trace in traces.items() if not (trace and trace.check_shared())]
+    with state.trace_lock:
+        return [key for key in list(state.untraced) if not is_shared(state, key)]
+
+
+def is_shared(state: State, key: Attribute, asking: object = None) -> bool:
+    """Return whether the program was seen to change an attribute that a read has changed."""
+    trace = state.traces.get(key)
+    if trace and not any(key in each._seen for each in state.watches - {asking}):
+        trace.check_shared()
+    return bool(trace and trace.is_shared)
 
 
 def note_parts(state: State, used: set[Attribute]) -> None:

@@ -30,7 +30,7 @@ from raftd.objects.format import classes, standard_types
 from raftd.objects.format.codec import Unstorable
 from raftd.objects.format.features import applying
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
-from raftd.objects.state.base import Place, Stateful, assign, attributes_of, layout
+from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
 from raftd.objects.state.state import State
 
 Own = Callable[[Stateful], Stateful | None]
@@ -125,7 +125,7 @@ def class_values(kind: type) -> tuple[str, ...]:
 
 def present(instance: Stateful, name: str) -> tuple[Any, ...]:
     """Return the value, or none, that an object has for itself or from its class."""
-    values = attributes_of(instance)
+    values = attributes_of(instance) if name in layout(type(instance)).slots else dict_of(instance)
     if name in values:
         return (values[name],)
     kind: type = type(instance)

@@ -106,13 +106,14 @@ def reset(
         filled: For further attributes: the value, or none, that plain reads get from now on.
     """
     update = _Update(state)
-    for (path, name), value in filled.items() if filled else ():
-        state.traces.pop((path, name), None)
-        update._set(state.objects[path], name, *value)
-    for path, name in sorted(keys):
-        if path in state.objects:
-            update.reset(path, name)
-    update.run()
+    with state.trace_lock:
+        for (path, name), value in filled.items() if filled else ():
+            state.traces.pop((path, name), None)
+            update._set(state.objects[path], name, *value)
+        for path, name in sorted(keys):
+            if path in state.objects:
+                update.reset(path, name)
+        update.run()
 
 
 def empty_caches(state: State) -> None:

@@ -34,6 +34,10 @@ class State:
         self.objects: dict[str, Any] = {"": root}  # By path.
         self.history = History()
         self.lock = new_rlock()
+        # For `untraced` and the like. Unlike `lock` it is never held while a method of the program
+        # runs, so one that holds a lock of its own can wait for it.
+        self.trace_lock = new_rlock()
+        self.watches: set[Any] = set()  # Each `access.Watch` that is using private attributes.
         self.reader = 0  # The thread that runs a read-only method.
         self.busy = False  # A call runs without a node.
         self.machine: Any = None  # Its `ObjectMachine`, once it has one.
@@ -128,7 +132,7 @@ class State:
                 f"this {type(self.objects['']).__name__} belongs to a node and cannot be copied;"
                 " other processes reach it with raftd.ObjectClient"
             )
-        uncopied = "lock", "_waiters", "replaced", "holders", "aliases", "schemas"
+        uncopied = "lock", "trace_lock", "_waiters", "replaced", "holders", "aliases", "schemas"
         return {k: v for k, v in vars(self).items() if k not in uncopied}
 
     def __setstate__(self, attributes: dict[str, Any]) -> None:
@@ -136,6 +140,7 @@ class State:
             attributes, lock=new_rlock(), _waiters=set(), replaced={}, holders={}, aliases={}
         )
         self.schemas = dict(applying.schemas)
+        self.trace_lock, self.watches = new_rlock(), set()
         _STATES.add(self)
 
 
@@ -144,7 +149,7 @@ def _after_fork() -> None:
     for state in _STATES:
         if state.reader != threading.get_ident():
             state.lock, state.reader = new_rlock(), 0
-        state._waiters = set()
+        state._waiters, state.trace_lock, state.watches = set(), new_rlock(), set()
 
 
 os.register_at_fork(after_in_child=_after_fork)

@@ -137,7 +137,7 @@ class ObjectTransaction:
                     self.borrow(instance, name)
             for name in private.class_values(kind):
                 if name not in values:
-                    with self.state.lock:  # A read may be changing it.
+                    with self.state.trace_lock:
                         before = self.state.untraced.get((path, name)) or (getattr(kind, name),)
                         self._lend(instance, name, before[0])
         return instance
@@ -147,7 +147,7 @@ class ObjectTransaction:
         scope = instance._raftd
         assert isinstance(scope, Scope)
         original = self.state.objects[scope.path]
-        with self.state.lock:  # A read may be changing it.
+        with self.state.trace_lock:
             self._borrow(instance, scope, original, name)
 
     def _borrow(self, instance: Stateful, scope: Scope, original: Stateful, name: str) -> None:
@@ -173,6 +173,8 @@ class ObjectTransaction:
         scope = instance._raftd
         assert isinstance(scope, Scope)
         where = self.where(join(scope.path, name))
+        for watch in list(self.state.watches):
+            value = watch.former((scope.path, name), value)
         copy = private.duplicate(value, where, self.stand_in, sharing=self.share)
         scope.borrowed[name] = private.Fingerprint(copy, self.is_own).parts
         assign(instance, name, copy)

@@ -157,9 +157,9 @@ class Visit:
         elif self._can_reload:
             self._saved[()] = part, Saved(_ABSENT)
         else:
-            if self.aids.whole is None or not self.aids.whole.matches(part):
-                self.aids.whole = Saved(part)
-            self._saved[()] = part, self.aids.whole
+            if (whole := self.aids.whole) is None or not whole.matches(part):
+                whole = self.aids.whole = Saved(part)
+            self._saved[()] = part, whole
 
     @property
     def is_costly(self) -> bool:
@@ -199,14 +199,15 @@ class Visit:
         return value
 
     def former(self) -> Any:
-        """Return a copy of the value as it was."""
-        if () in self._saved:
-            value, self.aids.whole = self._saved[()][1].copy, None
-        else:
+        """Return a copy of the value as it was, even while another thread runs the read."""
+        if () not in self._saved:
             # By identity too, because another key may lead to a part that was changed.
-            instead = {id(part): before.copy for part, before in reversed(self._saved.values())}
+            instead = {id(part): was.copy for part, was in reversed(self._saved.copy().values())}
             value = Saved(self.value, instead).copy
-        for path, (_, before) in reversed(self._saved.items()):
+        saved = self._saved.copy()  # Each part that has changed by now was saved before.
+        if () in saved:
+            value, self.aids.whole = saved[()][1].copy, None
+        for path, (_, before) in reversed(saved.items()):
             value = _put(value, path, before.copy) if path else value
         return value
 
