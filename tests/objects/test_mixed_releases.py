@@ -422,7 +422,8 @@ def test_a_model_that_a_pydantic_dataclass_makes_has_the_recorded_default():
     "inner",
     [
         "@dataclasses.dataclass\nclass Limit: n: int = {}",
-        "@dataclasses.dataclass\nclass Limit: n: int = dataclasses.field(default_factory=lambda:{})",
+        "@dataclasses.dataclass\nclass Limit: "
+        "n: int = dataclasses.field(default_factory=lambda: {})",
         "@pydantic.dataclasses.dataclass\nclass Limit: n: int = {}",
         "class Limit(typing.NamedTuple): n: int = {}",
     ],

@@ -1,4 +1,4 @@
-"""The usual private caches under all short sequences of steps; the oracle is the uncached answer."""
+"""The usual private caches under all short sequences of steps, against the uncached answer."""
 
 import itertools
 import textwrap
