@@ -41,6 +41,7 @@ class Saved:
     """A copy of a value, which tells whether the value has changed since."""
 
     __slots__ = ("_fingerprint", "copy", "is_costly")
+    copy: Any
 
     def __init__(self, value: Any, instead: dict[int, Any] | None = None) -> None:
         self.copy, self._fingerprint, self.is_costly = _ABSENT, None, False
@@ -200,6 +201,7 @@ class Visit:
 
     def former(self) -> Any:
         """Return a copy of the value as it was, even while another thread runs the read."""
+        value = None
         if () not in self._saved:
             # By identity too, because another key may lead to a part that was changed.
             instead = {id(part): was.copy for part, was in reversed(self._saved.copy().values())}
