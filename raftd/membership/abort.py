@@ -103,6 +103,9 @@ class Abort:
             await self._leave_joint(before, deadline)
         else:
             self.accepted += 1
+        if node.cluster.outvoted_at and planned.is_complete():
+            # This leader can record nothing. A finalize has no step left; the successor clears it.
+            return self._outcomes.with_current_state(reply)
         if planned.request is not None:
             if not node.is_leader:
                 raise self._leadership_lost()
