@@ -365,14 +365,15 @@ class ClusterView:
         """Return the outvoted members, this node included, each with the index of a difference."""
         return {} if self.comparisons is None else self.comparisons.outvoted()
 
-    def best_successor(self, among: Container[int] | None = None) -> int:
+    def best_successor(self, among: Container[int] | None = None, *, old: bool = False) -> int:
         """Return the sound, connected voter with the longest log, to hand over to; 0 if none.
 
         Not only one that the core calls active: just after it has checked its quorum none is.
-        ``among``: only one of these members.
+        ``among``: only one of these members. If joint, it is a new voter, or an ``old`` one.
         """
         prs = self._raft.prs
-        voters = (prs.next_configuration or prs.configuration).voters - self.outvoted().keys()
+        half = prs.configuration if old else prs.next_configuration or prs.configuration
+        voters = half.voters - self.outvoted().keys()
         candidates = [
             (-progress.matched, peer_id)
             for peer_id, progress in prs.iter()

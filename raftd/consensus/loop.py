@@ -256,7 +256,9 @@ class RaftLoop(NodeContext):
     def _give_up_leadership(self) -> None:
         """As an outvoted leader, hand over. The successor first gets the entries that it lacks."""
         stays = self.is_leader and not self.raft.lead_transferee
-        if stays and (target := self.cluster.best_successor()):
+        if stays and (
+            target := self.cluster.best_successor() or self.cluster.best_successor(old=True)
+        ):
             self.log.warning("handing leadership over", to=target, reason="it is outvoted")
             self.hand_over(target)
 
