@@ -166,6 +166,7 @@ class Member(Wiring):
         """Also save the state once it has rested, because only the next entry would do that."""
         super().ticked()
         now = self.loop.time()
+        self.compaction.tick(now)
         if self.applier.index != self._resting_index:
             self._resting_index, self._rests_since = self.applier.index, now
         elif now - self._rests_since >= _SAVE_IDLE_SECONDS and self.quota.error is None:

@@ -6,6 +6,7 @@ and the entries after it are kept until it has caught up, up to a limit.
 """
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -33,15 +34,16 @@ class Compaction:
     """Drops entries to keep their number and size within the limits.
 
     Args:
-        needed_from: Returns the first entry that a snapshot's receiver will need; 0 if none.
-        wanted_from: The same for entries that are kept only while the disk has space for them.
+        needed_from: Returns the first entry that a snapshot's receiver will need; 0 if none. It
+            gets the index at which a receiver has caught up.
+        wanted_from: Returns the first entry that is kept only while the disk has space for them.
     """
 
     def __init__(
         self,
         node: RaftLoop,
         replica: Replica,
-        needed_from: Callable[[], int],
+        needed_from: Callable[[int], int],
         threads: Threads,
         inherited: InheritedLog,
         wanted_from: Callable[[], int] = lambda: 0,
@@ -57,6 +59,7 @@ class Compaction:
         self._marks: deque[tuple[int, int]] = deque()
         # Where the next mark is due, in entries and in bytes written.
         self._next, self._next_written = self._applier.index + self._step, 0
+        self._recheck_at = math.inf  # For a held log: the hold may end without another entry.
         # Total bytes written up to the last dropped mark, and bytes dropped since the last reclaim.
         # Earlier runs may have left up to the limit of those.
         self._dropped_to = 0
@@ -94,28 +97,43 @@ class Compaction:
         except Exception as error:
             self._fail(error)
 
+    def tick(self, now: float) -> None:
+        """Check from time to time whether a held log is still needed."""
+        if now >= self._recheck_at:
+            self.consider()
+
     def consider(self) -> None:
         """Drop entries if there are more than the settings allow."""
         applied, written = self._applier.index, self._replica.bytes_written
-        if applied < self._next and written < self._next_written:
+        is_due = applied >= self._next or written >= self._next_written
+        if not is_due and self._node.loop.time() < self._recheck_at:
             return
+        self._recheck_at = math.inf
         config = self._config
         if not config.compact_entries:
             self._next = applied + 1024
             return
         trailing, max_bytes = config.compact_trailing, config.compact_trailing_bytes
         self._inherited.measure(HELD_FACTOR * max_bytes, max_bytes // 16)
-        self._next, self._next_written = applied + self._step, written + max_bytes // 16
-        self._marks.append((applied, written))
+        if is_due:
+            self._next, self._next_written = applied + self._step, written + max_bytes // 16
+            self._marks.append((applied, written))
         first = self._first_to_keep(applied, trailing, max_bytes)
         if not self._worth_dropping(first):
             return
-        needed = min(filter(None, (self._needed_from(), self._wanted_from())), default=0)
+        needed = min(filter(None, (self._first_needed(), self._wanted_from())), default=0)
         if 0 < needed < first:
+            self._recheck_at = self._node.loop.time() + self._node.election_timeout
             first = max(needed, self._first_to_keep(applied, applied, HELD_FACTOR * max_bytes))
             if not self._worth_dropping(first):
                 return
         self.drop_before(first)
+
+    def _first_needed(self) -> int:
+        """Ask for the hold. A receiver has caught up once it is within half of both limits."""
+        entries, max_bytes = self._config.compact_trailing, self._config.compact_trailing_bytes
+        first = self._first_to_keep(self._applier.index, entries // 2, max_bytes // 2)
+        return self._needed_from(first - 1)
 
     def _worth_dropping(self, first: int) -> bool:
         """Return whether enough entries lie before ``first`` to be worth dropping."""
@@ -133,7 +151,7 @@ class Compaction:
         while first > self._store.first_index() and left > 0:
             first -= 1
             left -= self._store.entries(first, first + 1)[0].ByteSize()
-        needed = self._needed_from()
+        needed = self._first_needed()
         self.drop_before(min(first, needed) if needed else first, thorough=True)
 
     def _first_to_keep(self, applied: int, entries: int, max_bytes: int) -> int:

@@ -188,9 +188,8 @@ class Snapshots:
         """Return the session for a member's incoming snapshot connection."""
         return SnapshotSession(self._receiver, peer_id, wire)
 
-    def needed_from(self) -> int:
-        """Return the first entry that a snapshot's receiver will need; 0 if none."""
-        near = self._applier.index - self._node.config.compact_trailing // 2
+    def needed_from(self, near: int) -> int:
+        """Return the first entry that a snapshot's receiver needs to reach ``near``; 0 if none."""
         return self._hold.needed_from(self._store.first_index(), near)
 
     def wanted_from(self) -> int:
