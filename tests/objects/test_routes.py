@@ -301,3 +301,15 @@ def test_a_method_does_not_wait_for_a_read_that_waits_for_it(holding, read, size
     with _paused(one, lambda: read(one, "self._a.append(1) or self._own() and 1")) as results:
         assert one.call("run", f"len(self.{name}), self._own.resume()") == [size, None]
     assert results == [1]
+
+
+def test_a_read_may_cache_a_value_that_cannot_be_compared(holding):
+    class Array(bytes):
+        __hash__ = None
+
+        def __eq__(self, other):
+            raise ValueError("the truth value of an array is ambiguous")
+
+    one = holding(_array=None, _own=Array)
+    one.root.read("setattr(self, '_array', self._own())")
+    assert one.call("run", "self._array is None")

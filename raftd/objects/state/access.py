@@ -285,7 +285,8 @@ def _serves_process(before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
         shared = private.shared_in(after)
     except RuntimeError:  # Another thread is changing it, or it is too deep.
         return True
-    return bool(shared or after in ((), (None,))) and shared != private.shared_in(before)
+    is_empty = not after or after[0] is None
+    return bool(shared or is_empty) and shared != private.shared_in(before)
 
 
 def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
