@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
+from functools import cached_property
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
@@ -130,6 +131,10 @@ def _guard(kind: type) -> None:
     hooks = (vars(base).get("__getattribute__") for base in kind.__mro__[:-1])
     own = (access.around(hook) for hook in hooks if hook not in (None, access.get_attribute))
     type.__setattr__(kind, "__getattribute__", next(own, access.get_attribute))
+    for value in (value for base in kind.__mro__ for value in vars(base).values()):
+        lock = vars(value).get("lock") if issubclass(type(value), cached_property) else None
+        if lock and not isinstance(lock, access.GetterLock):
+            value.lock = access.GetterLock(lock)
 
 
 def _local_names(kind: type, names: Iterable[str]) -> frozenset[str]:

@@ -257,6 +257,24 @@ class Watch:
         return self._is_fresh and not (trace and trace.is_shared)
 
 
+class GetterLock:
+    """Replaces the lock that a ``cached_property`` has before Python 3.12; reads pass it by.
+
+    A read holds the state's lock, for which the getter may be waiting in another thread.
+    """
+
+    def __init__(self, lock: Any) -> None:
+        self._lock = lock
+
+    def __enter__(self) -> None:
+        if _current.watch is None:
+            self._lock.__enter__()
+
+    def __exit__(self, *error: object) -> None:
+        if _current.watch is None:
+            self._lock.__exit__(*error)
+
+
 def run_watched(state: State, read: Callable[[], Any]) -> Any:
     """Run a read-only method of the program."""
     with Watch(state):
