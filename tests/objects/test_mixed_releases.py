@@ -437,3 +437,48 @@ def test_a_class_that_pydantic_builds_from_a_dict_has_the_recorded_default(holde
     assert eval(made, vars(cluster.nodes[0].program.enter())) == [4, 4, 4]
     deploy(cluster, release(source.format(4)))
     run(cluster, f"assert {made} == [4, 4, 4]")
+
+
+_VALIDATED = """
+import collections, typing
+Millis = typing.Annotated[int, pydantic.AfterValidator(lambda n: n * 1000)]
+@raftd.storable
+class Tags(pydantic.BaseModel):
+    all: list[int] = [{0}]
+    _own: int = pydantic.PrivateAttr(default_factory=lambda: {0})
+    def model_post_init(self, _): self.all.append(self._own)
+@raftd.storable
+class Key(pydantic.BaseModel, frozen=True): n: Millis = pydantic.Field({0}, validate_default=True)
+@raftd.storable
+@pydantic.dataclasses.dataclass
+class Limit: n: Millis = pydantic.Field({0}, validate_default=True)
+@raftd.storable
+class Count(pydantic.RootModel): root: int = {0}
+@raftd.storable
+class Job(pydantic.BaseModel):
+    tags: list[Tags] = []
+    queue: collections.deque[Key] | None = None
+    keys: set[Key] = set()
+    limit: Limit | None = None
+    key: Key = Key()
+"""
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "t = Tags(); t.all.clear(); Job(tags={1: t}.values()); assert t.all == []",
+        "assert Tags().all == [3, 3]",
+        "assert Job(queue=[{}]).queue[0].n == 3000",
+        "assert Key() in Job(keys=[{}]).keys",
+        "assert Limit().n == Job(limit={}).limit.n == 3000",
+        "assert Count().root == 3",
+    ],
+)
+def test_pydantic_uses_the_recorded_default_as_it_would_its_own(statement):
+    cluster = Cluster(release(_VALIDATED.format(3)))
+    deploy(cluster, release(_VALIDATED.format(4)), 1)
+    run(cluster, f"{statement}; self.held = Job()")
+    later = "pydantic.create_model('Later', key=(Key, ...))(key={})"
+    outside = f"Job().key.n, {later}.key.n, Tags().all"
+    assert eval(outside, vars(cluster.nodes[0].program.enter())) == (4000, 4000, [4, 4])

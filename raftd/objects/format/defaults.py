@@ -5,10 +5,10 @@ older calls with newer code. A class is touched only if its defaults differ from
 and behaves as before outside replicated methods.
 """
 
+import copy
 import functools
 import inspect
-from collections.abc import Callable, Iterator
-from typing import Any, Final
+from typing import Any
 
 from raftd.objects.format import classes, pydantic_fields
 from raftd.objects.format.codec import decode, own_schema, text_of
@@ -16,26 +16,16 @@ from raftd.objects.format.features import applying
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.schemas import Schema
 
-_MODEL_FACTORIES: Final = (
-    "model_validate",
-    "model_validate_json",
-    "model_validate_strings",
-    "model_construct",
-)
-
 
 def follow(schemas: dict[str, Schema]) -> None:
     """Prepare the classes whose defaults differ from those of ``schemas``."""
     forms = [form for form in list(classes.BY_TYPE.values()) if form.name in schemas]
     forms = [form for form in forms if isinstance(form, classes.Record)]
     differing = [form for form in forms if _differences(form, schemas[form.name])]
-    if built := {form.kind for form in differing if not isinstance(form, classes.Model)}:
+    if built := {form.kind for form in differing}:
         for form in list(classes.BY_TYPE.values()):
             if isinstance(form, classes.Record) and form.validates:
-                pydantic_fields.redirect_defaults(form.kind, built, _default)
-    if any(isinstance(form, classes.Model) for form in differing):
-        # Pydantic makes the models in fields without calling their constructors.
-        differing += [form for form in forms if isinstance(form, classes.Record) and form.validates]
+                pydantic_fields.redirect_defaults(form.kind, built, _in_effect, _default)
     for form in differing:
         if isinstance(form, classes.Record) and not form.follows_log:
             form.follows_log = True
@@ -60,9 +50,8 @@ def _in_effect(kind: type) -> dict[str, bytes]:
     return _differences(form, schema) if form and schema else {}
 
 
-def _default(kind: type, name: str, own: Callable[..., Any], *data: Any) -> Any:
-    recorded = _in_effect(kind).get(name)
-    return own(*data) if recorded is None else hand_over(decode(recorded))
+def _default(kind: type, name: str) -> Any:
+    return hand_over(decode(_in_effect(kind)[name]))
 
 
 def _has_own_default(form: classes.Form, instance: Any, name: str) -> bool:
@@ -85,7 +74,7 @@ def _wrap_constructor(form: classes.Record) -> None:
             return original(first, *args, **kwargs)
         positional = set(list(signature.parameters)[: len(args)])
         arguments = {name: keywords for name in defaults if (keywords := form.keywords(name))}
-        for name, keywords in arguments.items():
+        for name, keywords in () if form.validates else arguments.items():
             if positional.isdisjoint([name, *keywords]) and kwargs.keys().isdisjoint(keywords):
                 kwargs[keywords[-1]] = hand_over(decode(defaults[name]))
         result = original(first, *args, **kwargs)
@@ -95,41 +84,29 @@ def _wrap_constructor(form: classes.Record) -> None:
         return result
 
     setattr(kind, *(("__new__", staticmethod(construct)) if is_tuple else ("__init__", construct)))
-    if form.validates:
-        kind.__init__ = _setting_defaults(kind.__init__)
 
 
 def _wrap_model(form: classes.Record) -> None:
+    """Cover the defaults that the validator of a model does not have."""
     kind = form.kind
-    kind.__init__ = _setting_defaults(kind.__init__)
-    for name in _MODEL_FACTORIES:
-        if hasattr(kind, name):
-            setattr(kind, name, classmethod(_setting_defaults(getattr(kind, name).__func__)))
+    original, private = kind.model_construct.__func__, kind.__private_attributes__
 
-
-def _setting_defaults(original: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(original)
-    def construct(first: Any, /, *args: Any, **kwargs: Any) -> Any:
-        result = original(first, *args, **kwargs)
-        if applying.version:
-            given = set(map(id, _models_in([args, kwargs])))
-            for model in list(_models_in(first if result is None else result)):
-                for name, text in {} if id(model) in given else _in_effect(type(model)).items():
-                    if name in model.__private_attributes__:
-                        if _has_own_default(classes.BY_TYPE[type(model)], model, name):
-                            model.__pydantic_private__[name] = hand_over(decode(text))
-                    elif name not in model.model_fields_set:
-                        vars(model)[name] = hand_over(decode(text))
-        return result
+    def construct(made: Any, /, *args: Any, **kwargs: Any) -> Any:
+        model = original(made, *args, **kwargs)
+        for name in _in_effect(made) if made is kind else ():
+            if name not in {*private, *kwargs, *model.model_fields_set}:
+                vars(model)[name] = _default(kind, name)
+        return model
 
-    return construct
+    kind.model_construct = classmethod(construct)
+    private.update({name: _private_field(kind, name, own) for name, own in private.items()})
 
 
-def _models_in(value: Any) -> Iterator[Any]:
-    if isinstance(form := classes.BY_TYPE.get(type(value)), classes.Record):
-        if isinstance(form, classes.Model):
-            yield value
-        value = form.write(value)
-    if issubclass(type(value), (dict, list, tuple, set, frozenset)):
-        for item in value.values() if isinstance(value, dict) else value:
-            yield from _models_in(item)
+def _private_field(kind: type, name: str, own: Any) -> Any:
+    def get_default(_: Any, /, **options: Any) -> Any:
+        return _default(kind, name) if name in _in_effect(kind) else own.get_default(**options)
+
+    field, base = copy.copy(own), type(own)  # Subclasses of the model share the original.
+    field.__class__ = type(base.__name__, (base,), {"__slots__": (), "get_default": get_default})
+    return field

@@ -2,7 +2,7 @@
 
 import copy
 import sys
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -33,52 +33,83 @@ def keywords(kind: type, own: str, field: Any) -> list[str]:
     return [each for each in found if type(each) is str] if type(found[-1]) is str else []
 
 
-def redirect_defaults(holder: Any, kinds: set[type], default: Callable[..., Any]) -> None:
-    """Let a class of pydantic ask for the defaults of dataclasses and named tuples that it builds.
+class Validators:
+    """Stands for the validator of a class, and chooses one that has the defaults in effect.
 
-    Its validator has them compiled in, and the result does not show which fields were given.
+    Pydantic compiles in the defaults of all classes that it builds, and calls no constructor.
 
     Args:
-        default: Takes one of ``kinds``, the name of a field, and its own factory with any argument.
+        differing: Returns the fields of a class that have another default than its own now.
+        default: Takes a class and one of those fields.
     """
-    done = vars(holder).get("_raftd_redirected", set())
-    configs: dict[Any, Any] = {}
 
-    def rewrite(node: Any, owner: Any = None, name: str = "") -> Any:
+    def __init__(
+        self,
+        holder: Any,
+        differing: Callable[[type], Collection[str]],
+        default: Callable[[type, str], Any],
+    ) -> None:
+        self._holder, self._differing, self._default = holder, differing, default
+        self._schema = dict(holder.__pydantic_core_schema__)  # This ends a deferred build.
+        self._configs: dict[Any, Any] = {}  # Of each class that it builds.
+        self._rewrite(self._schema)
+        self._by_fields: dict[tuple[Any, ...], Any] = {(): holder.__pydantic_validator__}
+
+    def __getattr__(self, name: str) -> Any:
+        if name[0] == "_":
+            raise AttributeError(name)
+        fields = tuple((kind, each) for kind in self._configs for each in self._differing(kind))
+        if fields not in self._by_fields:
+            self._by_fields[fields] = self._compile()
+        return getattr(self._by_fields[fields], name)
+
+    def _rewrite(self, node: Any, owner: Any = None, name: Any = None) -> Any:
         if type(node) in (list, tuple):
-            return type(node)(rewrite(each, owner) for each in node)
+            return type(node)(self._rewrite(each, owner) for each in node)
         if type(node) is not dict:
             return node
         if isinstance(kind := node.get("cls", node.get("function")), type):
-            owner, configs[kind] = kind, node.get("config")
+            owner = kind
+            self._configs[kind] = self._configs.get(kind) or node.get("config")
         made = {
-            key: each
-            if node.get("type") == key == "default"
-            else rewrite(each, owner, node.get("name", ""))
+            key: each if node.get("type") == key == "default" else self._rewrite(each, owner, key)
             for key, each in node.items()
         }
-        if name and node.get("type") == "default" and owner in kinds | done:
-            own = made.get("default_factory") or partial(_unshared, made.pop("default", None))
-            made["default_factory"] = partial(default, owner, name, own)
+        if node.get("type") != "model-field":
+            name = "root" if node.get("root_model") is True else node.get("name")
+        if type(name) is str and "schema" in made and name in self._differing(owner):
+            inner = made["schema"]
+            made["schema"] = {
+                "type": "default",
+                "schema": inner["schema"] if inner["type"] == "default" else inner,
+                "default_factory": partial(self._default, owner, name),
+                "validate_default": False,  # It was recorded after its validation.
+            }
         return made
 
-    try:
-        schema = rewrite(dict(holder.__pydantic_core_schema__))
-    except sys.modules["pydantic"].PydanticUserError:
-        return  # It is not fully defined, so it builds nothing.
-    if not (kinds & configs.keys()) - done:
-        return
-    # Pydantic would reuse the validator of each class that is complete.
-    complete = [kind for kind in configs if vars(kind).get("__pydantic_complete__")]
-    try:
-        for kind in complete:
-            kind.__pydantic_complete__ = False
-        validator = sys.modules["pydantic_core"].SchemaValidator(schema, configs.get(holder))
-    finally:
-        for kind in complete:
-            kind.__pydantic_complete__ = True
-    holder.__pydantic_validator__, holder._raftd_redirected = validator, kinds | done
+    def _compile(self) -> Any:
+        schema, config = self._rewrite(self._schema), self._configs.get(self._holder)
+        # Pydantic would reuse the validator of each class that is complete.
+        complete = [kind for kind in self._configs if vars(kind).get("__pydantic_complete__")]
+        try:
+            for kind in complete:
+                kind.__pydantic_complete__ = False
+            return sys.modules["pydantic_core"].SchemaValidator(schema, config)
+        finally:
+            for kind in complete:
+                kind.__pydantic_complete__ = True
 
 
-def _unshared(default: Any) -> Any:
-    return default if isinstance(default, Hashable) else copy.deepcopy(default)
+def redirect_defaults(
+    holder: Any,
+    kinds: set[type],
+    differing: Callable[[type], Collection[str]],
+    default: Callable[[type, str], Any],
+) -> None:
+    """Give a class of pydantic `Validators`, if it builds one of ``kinds``."""
+    if type(holder.__pydantic_validator__) is not Validators:
+        # One that is not fully defined builds nothing.
+        with suppress(sys.modules["pydantic"].PydanticUserError):
+            validators = Validators(holder, differing, default)
+            if kinds & validators._configs.keys():
+                holder.__pydantic_validator__ = validators
