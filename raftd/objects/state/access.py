@@ -157,7 +157,7 @@ class Watch:
         visible = (self._used.keys() & state.untraced.keys()) | (self._seen & state.handed_out)
         if hidden and any(caches.is_filled(state, key) for key in visible):
             others = caches.whole(state, hidden) - self._seen
-            left = {
+            left: dict[Attribute, Any] = {
                 key: self._hidden.get(key, Saved(state.untraced[key]).copy)
                 for key in hidden - state.from_setters
             }

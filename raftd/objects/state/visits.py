@@ -201,7 +201,7 @@ class Visit:
 
     def former(self) -> Any:
         """Return a copy of the value as it was, even while another thread runs the read."""
-        value = None
+        value: Any = None
         if () not in self._saved:
             # By identity too, because another key may lead to a part that was changed.
             instead = {id(part): was.copy for part, was in reversed(self._saved.copy().values())}
