@@ -39,9 +39,10 @@ _INLINE_BYTES_MAX: Final = 4 * MIB
 
 def _close_file(stream: BinaryIO) -> None:
     """Close a file. If that frees a large deleted file, do it in a thread."""
-    found = os.fstat(stream.fileno())
-    if not found.st_nlink and found.st_size > _INLINE_BYTES_MAX:
-        with contextlib.suppress(RuntimeError):  # No thread can be started.
+    # Some file systems have no status of a deleted file, and a thread may fail to start.
+    with contextlib.suppress(OSError, RuntimeError):
+        found = os.fstat(stream.fileno())
+        if not found.st_nlink and found.st_size > _INLINE_BYTES_MAX:
             threading.Thread(target=stream.close, name="unlink", daemon=True).start()
             return
     stream.close()
