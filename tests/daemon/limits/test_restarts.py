@@ -1,8 +1,10 @@
 """Each quantity with a limit is right after a restart, however short the runs are."""
 
 import asyncio
+import errno
 import os
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -136,6 +138,35 @@ async def test_the_number_of_snapshots(nodes):
         await nodes.members[1].snapshots.fresh()
     nodes.options["snapshot_keep"] = "1"
     assert len((await nodes.restart()).snapshots.files.list()) == 1
+
+
+@cluster_test(snapshot_keep="2")
+async def test_a_snapshot_that_cannot_be_deleted_does_not_prevent_a_start(nodes):
+    def refuse(path, missing_ok=False, unlink=Path.unlink):
+        if path.suffix == ".raftsnap":
+            raise PermissionError(errno.EPERM, "immutable")
+        unlink(path, missing_ok)
+
+    for command in puts(2):
+        await nodes.propose(command)
+        await nodes.members[1].snapshots.fresh()
+    nodes.options["snapshot_keep"] = "1"
+    nodes.patch.setattr(Path, "unlink", refuse)
+    assert len((await nodes.restart()).snapshots.files.list()) == 2
+
+
+@cluster_test(snapshot_keep="1")
+async def test_the_number_of_snapshots_where_a_deleted_file_has_no_status(nodes):
+    def stale(descriptor, fstat=os.fstat):
+        if not (found := fstat(descriptor)).st_nlink:
+            raise OSError(errno.ESTALE, "Stale file handle")
+        return found
+
+    nodes.patch.setattr(os, "fstat", stale)
+    for command in puts(2):
+        await nodes.propose(command)
+        await nodes.members[1].snapshots.fresh()
+    assert len(nodes.members[1].snapshots.files.list()) == 1
 
 
 @pytest.mark.long
