@@ -162,10 +162,11 @@ async def test_the_number_of_snapshots_where_a_deleted_file_has_no_status(nodes)
             raise OSError(errno.ESTALE, "Stale file handle")
         return found
 
-    nodes.patch.setattr(os, "fstat", stale)
-    for command in puts(2):
-        await nodes.propose(command)
-        await nodes.members[1].snapshots.fresh()
+    with nodes.patch.context() as patch:  # pytest captures output in deleted files.
+        patch.setattr(os, "fstat", stale)
+        for command in puts(2):
+            await nodes.propose(command)
+            await nodes.members[1].snapshots.fresh()
     assert len(nodes.members[1].snapshots.files.list()) == 1
 
 
