@@ -308,11 +308,12 @@ class FullWorld(World):
     def admits_mistake(self, node_id, index):
         """Return whether a node may apply an entry wrongly, and note it.
 
-        Nodes may have become voters since their mistakes were drawn. If a majority made the same
-        one, it would outvote the sound members by design.
+        Nodes may have become voters since their mistakes were drawn. Those that make the same one
+        must still be a minority, or they would outvote the sound members by design.
         """
         alike = {node_id, *self._mistaken_at.get(index, ())}
-        if len(alike) > 1 and has_majority(self.checker.conf.quorums(), alike):
+        voters = self.checker.conf.quorums()
+        if len(alike) > 1 and not has_majority(voters, frozenset().union(*voters) - alike):
             return False
         self._mistaken_at[index] = alike
         return True
