@@ -255,9 +255,26 @@ class CrashInstalling(Crash):
     )
     MOST = 1
 
+    def begin(self) -> None:
+        wait_for_complete_logs(self.scene)
+        super().begin()
+
     def prepare(self) -> None:
         self.progress(3 * _KEPT)
         cut_logs(self.scene)
+
+
+def wait_for_complete_logs(scene: Scene) -> None:
+    """Call it before a fault that needs writes while a voter is down.
+
+    A node that has dropped a torn write waits for all voters, until it has caught up once.
+    """
+
+    def is_complete(node_id: int) -> bool:
+        node = scene.node(node_id)
+        return node.status() is not None and not (node.data_dir / "incomplete.json").exists()
+
+    wait_for("complete logs", lambda: all(map(is_complete, scene.answering())))
 
 
 def cut_logs(scene: Scene) -> str:
@@ -535,6 +552,7 @@ class Lag(Fault):
     done = False
 
     def begin(self) -> None:
+        wait_for_complete_logs(self.scene)
         scene = self.scene
         leader = scene.leader_now()
         others = [i for i in scene.answering() if i != leader]
