@@ -198,11 +198,11 @@ class Receiver:
         self, session: "SnapshotSession", manifest: SnapshotManifest
     ) -> SnapshotFile:
         """Download the offered file and verify it."""
-        # In a thread, because resuming has to hash the partial file.
-        receiver = await self._threads.run(lambda: self._files.receive(manifest))
-        session.send_offset(receiver.offset)
         unsynced = 0
         try:
+            # In a thread, because resuming has to hash the partial file.
+            receiver = await self._threads.run(lambda: self._files.receive(manifest))
+            session.send_offset(receiver.offset)
             while not receiver.complete:
                 chunk = (await session.next("chunk")).chunk
                 if zlib.crc32(chunk.data) != chunk.crc32:
@@ -216,7 +216,7 @@ class Receiver:
             session.begin_install(receiver.offset)
             file = await self._threads.run(receiver.finish)
         except OSError:
-            self._files.drop(manifest.id)  # The disk may be full, so free the space.
+            self._files.drop(manifest.id)  # The disk may be full, or the part unreadable.
             raise
         self.unverified.add(file.id)
         self._files.add(file)
@@ -240,6 +240,9 @@ class Receiver:
                 await self._threads.in_steps(staged.step, stream, kv.sync)
         except SnapshotDamaged:
             self._files.remove(file)  # Or every later offer would find this copy and fail again.
+            raise
+        except (OSError, SnapshotRefused):  # A damaged header can look like a foreign one.
+            await self._files.remove_if_damaged(file, self._threads.run)
             raise
         hit("snapshot.staged")
         if not session.repairs:

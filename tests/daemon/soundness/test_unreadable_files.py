@@ -20,7 +20,7 @@ class Unreadable(io.BufferedReader):
     readinto = read
 
 def open(path, *arguments, open=open, **options):
-    if str(path).endswith(".raftsnap") and os.stat(path).st_mtime == 0:
+    if str(path).endswith((".raftsnap", ".part")) and os.stat(path).st_mtime == 0:
         return Unreadable(io.FileIO(path))
     return open(path, *arguments, **options)
 
@@ -101,3 +101,49 @@ def test_a_file_that_cannot_be_opened_is_replaced(short_dir):
         for path in (cluster[3].data_dir / "snapshots").iterdir():
             make_unreadable(path)
         raftctl("repair", "--yes", node=cluster[3])
+
+
+DAMAGES_THE_FIRST_DOWNLOAD = """
+from raftd.snapshot.files import PartialDownload
+
+def finish(self, finish=PartialDownload.finish):
+    PartialDownload.finish = finish
+    file = finish(self)
+    {}
+    return file
+
+PartialDownload.finish = finish
+"""
+
+LEAVES_AN_UNREADABLE_PART = """
+from raftd.snapshot.files import SnapshotStore
+
+def receive(self, manifest, receive=SnapshotStore.receive):
+    SnapshotStore.receive = receive
+    (path := self.directory / (manifest.id + ".part")).write_bytes(b"RAFT")
+    os.utime(path, (0, 0))
+    return receive(self, manifest)
+
+SnapshotStore.receive = receive
+"""
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        DAMAGES_THE_FIRST_DOWNLOAD.format("os.utime(file.path, (0, 0))"),
+        DAMAGES_THE_FIRST_DOWNLOAD.format("os.pwrite(os.open(file.path, os.O_WRONLY), b'@', 8)"),
+        LEAVES_AN_UNREADABLE_PART,
+    ],
+    ids=["unreadable", "damaged version", "unreadable part"],
+)
+def test_a_receiver_downloads_its_copy_again(fault):
+    with Incident(suspects=()) as cluster:
+        cluster[3].customize(BAD_SECTORS + fault)
+        cluster.start()
+        cluster.lead(1)
+        cluster[3].kill()
+        cluster.go_on_without_the_log(1, 2)
+        cluster.start(3)
+        cluster.check_sound(k1="right")
+        assert logged(cluster[1], "snapshot not sent")
