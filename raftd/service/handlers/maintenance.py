@@ -1,9 +1,10 @@
 """Maintenance requests: outcomes of idempotency keys, snapshots, log compaction."""
 
 import asyncio
+import contextlib
 import hashlib
 import zlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
 from google.protobuf.message import Message
@@ -94,7 +95,7 @@ class DataService(HandlerGroup):
             info.timeline.origin, info.timeline.above = restored.origin, restored.above
         digest = hashlib.sha256()
         # Open from here on: it stays readable when a newer one takes its place.
-        with self._member.snapshots.files.open(file) as source:
+        with self._disk_advice(), self._member.snapshots.files.open(file) as source:
             if not forced:
                 require_sound(self._member)
             yield pb.SnapshotSaveReply(snapshot=info, stale=stale)
@@ -102,11 +103,7 @@ class DataService(HandlerGroup):
             while offset < file.size:
                 if not info.outvoted:
                     require_sound(self._member)
-                try:
-                    data = self._member.snapshots.files.read_chunk(file, source, _CHUNK_BYTES)
-                except OSError as error:
-                    hint = f"repeat the command, and check the disk of node {self._node.id}"
-                    raise AdminError(Code.INTERNAL, str(error), hint=hint) from None
+                data = self._member.snapshots.files.read_chunk(file, source, _CHUNK_BYTES)
                 yield pb.SnapshotSaveReply(offset=offset, data=data, crc32=zlib.crc32(data))
                 offset += len(data)
                 digest.update(data)
@@ -114,6 +111,15 @@ class DataService(HandlerGroup):
         if digest.digest() != file.sha256:
             # The client sees it too, and gets a new file at its next attempt.
             self._member.snapshots.files.remove_damaged(file)
+
+    @contextlib.contextmanager
+    def _disk_advice(self) -> Iterator[None]:
+        """Convert a failure to open or read a snapshot file to an AdminError."""
+        try:
+            yield
+        except OSError as error:
+            hint = f"repeat the command, and check the disk of node {self._node.id}"
+            raise AdminError(Code.INTERNAL, str(error), hint=hint) from None
 
     def _require_data(self, action: str) -> None:
         if self._member.applier.index <= BOOTSTRAP_INDEX:

@@ -147,3 +147,12 @@ def test_a_receiver_downloads_its_copy_again(fault):
         cluster.start(3)
         cluster.check_sound(k1="right")
         assert logged(cluster[1], "snapshot not sent")
+
+
+def test_a_backup_from_a_file_that_cannot_be_opened_advises_a_repetition(short_dir):
+    with Incident(1, suspects=()) as cluster:
+        node = cluster[1]
+        node.customize(DENIES_ACCESS.replace("st_mtime == 0", "st_size"))
+        cluster.start()
+        cluster.put("balance")
+        assert "repeat the command" in on(node, "snapshot", "save", str(short_dir / "backup")).err
