@@ -141,6 +141,8 @@ class Snapshots:
         """Send an outvoted member the majority's state; AdminError unless it is installed."""
         node = self._node
         request = self._requests[to] = object()
+        # An earlier file is of a replaced state, which `confirmed` says nothing about.
+        at_least = max(at_least, self._witnesses.standing.copied_at)
         # Only the same file lets an interrupted transfer continue.
         file = self.files.find(self.files.for_repair.get(to, ""))
         if file is None or file.header.index < at_least:

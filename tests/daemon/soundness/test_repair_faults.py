@@ -305,3 +305,38 @@ def test_it_asks_another_member_if_the_disk_of_the_source_hangs():
             wait_for("the repair", lambda: cluster.put("load") and running.done())
             assert running.result().source != 2
         cluster[2].kill()
+
+
+COMPARES_LATER = """
+import os
+from raftd.duties.witnesses import Witnesses
+
+def heard(*arguments, heard=Witnesses.heard):
+    if not os.path.exists({0!r}):
+        heard(*arguments)
+
+Witnesses.heard = heard
+"""
+
+
+def test_the_source_sends_no_file_of_a_state_that_it_has_replaced(short_dir):
+    hold = short_dir / "hold"
+    with Incident(5, suspects=(2, 3)) as cluster:
+        source = cluster[2]
+        source.customize(COMPARES_LATER.format(str(hold)))
+        node = start_outvoted(cluster)
+        hold.touch()
+        cluster.spoil(2, key="other")
+        raftctl("snapshot", "create", node=source)
+        (wrong,) = source.data_dir.glob("snapshots/*")
+        source.terminate()
+        cluster.go_on_without_the_log(1, 4, 5)
+        cluster.start(2)
+        cluster.catch_up()
+        hold.unlink()
+        for path in {*source.data_dir.glob("snapshots/*")} - {wrong}:
+            path.unlink()
+        with node.client(DEADLINE) as client:
+            wait_for("node 2 to be chosen", lambda: client.repair(dry_run=True).source == 2)
+        repair(node)
+        cluster.check_sound(balance="right", other="right")
