@@ -85,6 +85,7 @@ class RaftLoop(NodeContext):
         self._flushing = False
         self._unheard: set[int] = set()  # See `hear_after_flush`.
         self._heard_after_flush: Set[int] = frozenset()  # Those that the running flush covers.
+        self._untried_successors: set[int] = set()  # See `_give_up_leadership`.
         driver.send = network.send
 
         self._applied_term = 0
@@ -255,10 +256,17 @@ class RaftLoop(NodeContext):
 
     def _give_up_leadership(self) -> None:
         """As an outvoted leader, hand over. The successor first gets the entries that it lacks."""
-        stays = self.is_leader and not self.raft.lead_transferee
-        if stays and (
-            target := self.cluster.best_successor() or self.cluster.best_successor(old=True)
-        ):
+        untried, best = self._untried_successors, self.cluster.best_successor
+        if not self.is_leader:
+            untried.clear()
+            return
+        if self.raft.lead_transferee:
+            return
+        # Each in turn: no log grows meanwhile, so a voter whose disk hangs would stay the best.
+        if not (best(untried) or best(untried, old=True)):
+            untried.update(self.raft.prs.ids())
+        if target := best(untried) or best(untried, old=True):
+            untried.remove(target)
             self.log.warning("handing leadership over", to=target, reason="it is outvoted")
             self.hand_over(target)
 
