@@ -90,8 +90,8 @@ class Stream(ABC, Generic[T]):
     has_begun = False
     #: The stream is complete.
     done = False
-    #: Its iteration has ended with the last item, an AdminError or a close, not by an interrupt.
-    has_ended = False
+    #: From a client's ``read`` to the last item, an AdminError or a close; an interrupt leaves it.
+    is_being_read = False
     revision = 0
     #: Of a watch whose position has a meaning in one history only.
     trail: Trail | None = None

@@ -296,6 +296,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
     def read(self, stream: Stream[T]) -> AsyncItems[T]:
         """Return an iterator over the items of a stream; see ``raftwire.streams``."""
         waits = Waits()
+        stream.is_being_read = True
         return AsyncItems(stream, self._until_closed(stream, waits), waits, self.call)
 
     async def _until_closed(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
@@ -306,13 +307,13 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             async with aclosing(self._items(stream, waits)) as items:
                 async for item in items:
                     yield item
-            stream.has_ended = True
+            stream.is_being_read = False
         except AdminError:
-            stream.has_ended = True
+            stream.is_being_read = False
             if client_waits.ended or not waits.ended:
                 raise
         except GeneratorExit:
-            stream.has_ended = True
+            stream.is_being_read = False
             raise
         finally:
             waits.detach()

@@ -382,6 +382,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
             if error.code == Code.CANCELLED:
                 raise
             failed = _FailedStart(error, began_at, monotonic())
+        stream.is_being_read = True
         items = self._until_closed(stream, waits, failed)
         return Items(stream, items, waits, partial(self._start_again, failed))
 
@@ -415,13 +416,13 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
                     if not waits_for_data or stream.call.timeout is not None:
                         raise
             yield from self._items(stream, waits)
-            stream.has_ended = True
+            stream.is_being_read = False
         except AdminError:
-            stream.has_ended = True
+            stream.is_being_read = False
             if client_waits.ended or not waits.ended:
                 raise
         except GeneratorExit:
-            stream.has_ended = True
+            stream.is_being_read = False
             raise
         finally:
             waits.detach()

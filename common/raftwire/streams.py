@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 def _check_not_interrupted(stream: Stream[Any], waits: Waits) -> None:
     """Raise CANCELLED if an exhausted iteration was cut short: it would look complete."""
-    if not (stream.has_ended or waits.ended):
+    if stream.is_being_read and not waits.ended:
         revision = stream.revision if stream.endless else 0
         where = f"; a watch continues with start_revision={revision + 1}" if revision else ""
         raise AdminError(
@@ -49,7 +49,7 @@ class _End(Iterator[Any]):
 
     def close(self) -> None:
         self._items.close()
-        self._stream.has_ended = True  # A generator that has not begun cannot record it.
+        self._stream.is_being_read = False  # A generator that has not begun cannot record it.
 
 
 class _Checked(chain[T]):
