@@ -28,7 +28,12 @@ REPLACE = {"kind": Change.REPLACE, "id": 3, "new_id": 4, "addr": "host4"}
 
 
 def test_new_seeds_violate_nothing():
-    total = run_some(START, 4, 0, {"profile": "combined"})
+    assert not run_some(START, 4, 0, {"profile": "combined"}).failures
+
+
+def test_the_generator_commits_entries():
+    # Fixed seeds: those of some days are all idle.
+    total = run_some(0, 4, 0, {"profile": "combined"})
     assert not total.failures
     assert total.committed > 10 * total.seeds
 

@@ -22,7 +22,12 @@ ADDRS = {node_id: f"host{node_id}" for node_id in NEW}
 
 
 def test_new_seeds_violate_nothing():
-    total = run_some(START, 4, 0, {"profile": "operator"})
+    assert not run_some(START, 4, 0, {"profile": "operator"}).failures
+
+
+def test_the_generator_begins_changes():
+    # Fixed seeds: those of some days begin none.
+    total = run_some(0, 4, 0, {"profile": "operator"})
     assert not total.failures
     assert total.counters["conf_begin"]
 
