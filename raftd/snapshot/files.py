@@ -258,6 +258,8 @@ class SnapshotStore:
         """Returns whether a file is of this node's state; `latest` returns no other."""
         self.on_damaged: Callable[[SnapshotFile, str], None] = lambda file, reason: None
         """Called for each file that `remove_damaged` deletes."""
+        self.on_undeletable: Callable[[OSError], None] = lambda error: None
+        """Called for each file that `prune` must leave for its next run."""
         # Unreadable files. They are left in place for the operator.
         self.damaged: list[Path] = []
         # Ids of partial downloads.
@@ -293,7 +295,10 @@ class SnapshotStore:
         for file in files[max(self.keep, 1) :]:
             if file.id not in pinned and file is not own and file is not added:
                 hit("snapshot.prune")
-                self.remove(file)
+                try:
+                    self.remove(file)
+                except OSError as error:
+                    self.on_undeletable(error)
 
     def remove(self, file: SnapshotFile) -> None:
         """Delete a complete snapshot. A sender that has it open can still read it."""

@@ -51,10 +51,10 @@ class Snapshots:
         files.on_damaged = lambda file, reason: node.log.error(
             "snapshot damaged", file=str(file.path), reason=reason
         )
-        try:
-            files.prune()  # A crash may have come first, or the limit is lower now.
-        except OSError as error:
-            node.log.warning("old snapshot not deleted", reason=str(error))
+        files.on_undeletable = lambda error: node.log.warning(
+            "old snapshot not deleted", reason=str(error)
+        )
+        files.prune()  # A crash may have come first, or the limit is lower now.
         self._maker = SnapshotMaker(node, replica, files, threads)
         self._maker.count_earlier_runs(inherited)
         self._sender = Sender(node, files, witnesses, dial, threads)

@@ -141,7 +141,7 @@ async def test_the_number_of_snapshots(nodes):
 
 
 @cluster_test(snapshot_keep="2")
-async def test_a_snapshot_that_cannot_be_deleted_does_not_prevent_a_start(nodes):
+async def test_a_snapshot_that_cannot_be_deleted_stops_nothing(nodes):
     def refuse(path, missing_ok=False, unlink=Path.unlink):
         if path.suffix == ".raftsnap":
             raise PermissionError(errno.EPERM, "immutable")
@@ -152,7 +152,11 @@ async def test_a_snapshot_that_cannot_be_deleted_does_not_prevent_a_start(nodes)
         await nodes.members[1].snapshots.fresh()
     nodes.options["snapshot_keep"] = "1"
     nodes.patch.setattr(Path, "unlink", refuse)
-    assert len((await nodes.restart()).snapshots.files.list()) == 2
+    snapshots = (await nodes.restart()).snapshots
+    assert len(snapshots.files.list()) == 2
+    await nodes.apply(puts(1))
+    assert await snapshots.fresh() == snapshots.files.latest()
+    assert len(snapshots.files.list()) == 3
 
 
 @cluster_test(snapshot_keep="1")
