@@ -100,14 +100,16 @@ class Compaction:
     def tick(self, now: float) -> None:
         """Check from time to time whether a held log is still needed."""
         if now >= self._recheck_at:
-            self.consider()
+            self._compact(is_due=False)
 
     def consider(self) -> None:
         """Drop entries if there are more than the settings allow."""
+        if self._applier.index >= self._next or self._replica.bytes_written >= self._next_written:
+            self._compact(is_due=True)
+
+    def _compact(self, *, is_due: bool) -> None:
+        """Drop the entries beyond the limits; ``is_due``: set the next mark first."""
         applied, written = self._applier.index, self._replica.bytes_written
-        is_due = applied >= self._next or written >= self._next_written
-        if not is_due and self._node.loop.time() < self._recheck_at:
-            return
         self._recheck_at = math.inf
         config = self._config
         if not config.compact_entries:
