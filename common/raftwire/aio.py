@@ -319,48 +319,54 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             waits.detach()
 
     async def _items(self, stream: Stream[T], waits: Waits) -> AsyncGenerator[T]:
+        """Yield the items of all pages and responses, over as many connections as needed."""
         reading: StreamAttempts | None = None
         while not stream.done:
             try:
-                if not stream.paged:
-                    reading = self._stream_attempts(stream, reading)
-                    async with aclosing(self._responses(stream, reading, waits)) as items:
-                        async for item in items:
-                            yield item
-                    return
-                timeout = reading.page_timeout(stream.call) if reading else None
-                for item in stream.take(await self._call(stream.call, waits, timeout)):
-                    yield item
-                    reading = None  # The next item has its own timeout.
+                if stream.paged:
+                    timeout = reading.page_timeout(stream.call) if reading else None
+                    for item in stream.take(await self._call(stream.call, waits, timeout)):
+                        yield item
+                        reading = None  # The next item has its own timeout.
+                    continue
+                reading = self._stream_attempts(stream, reading)
+                # Not a generator of its own, through which each item would have to pass.
+                while True:
+                    pool = self._pool()
+                    link = self._stream_link(pool, stream, reading)
+                    try:
+                        async with aclosing(self._items_of(link, stream, reading, waits)) as items:
+                            async for item in items:
+                                yield item
+                    except _Lagging:
+                        delay = 0.0
+                    except AdminError as error:
+                        waits.check()
+                        delay = self._delay_to_resume(link, stream, reading, error)
+                    else:
+                        return
+                    finally:
+                        pool.release_stream_link(link)
+                    await _sleep(delay, waits)
             except AdminError as error:
                 await _sleep(self._delay_after(stream, error), waits)
 
-    async def _responses(
-        self, stream: Stream[T], reading: StreamAttempts, waits: Waits
-    ) -> AsyncGenerator[T]:
-        """Yield the items of a request with many responses, over as many connections as needed."""
-        scope = scope_of(stream.call)
-        while True:
-            endpoint = self._route.pick(scope, reading.attempts.failures)
-            pool, may_share = self._pool(), stream.resumable and stream.call.body == "watch"
-            link = pool.take_stream_link(endpoint, may_share=may_share)
-            try:
-                async with aclosing(self._items_of(link, stream, reading, waits)) as items:
-                    async for item in items:
-                        yield item
-            except _Lagging:
-                delay = 0.0
-            except AdminError as error:
-                waits.check()
-                if self._should_fail_over(error, scope):
-                    self._avoid(link)
-                    reading.attempts.blame(endpoint, error)
-                delay = reading.after(error, monotonic())
-            else:
-                return
-            finally:
-                pool.release_stream_link(link)
-            await _sleep(delay, waits)
+    def _stream_link(
+        self, pool: Pool, stream: Stream[T], reading: StreamAttempts
+    ) -> AsyncConnection:
+        """Take a connection for a stream's next attempt."""
+        call = stream.call
+        endpoint = self._route.pick(scope_of(call), reading.attempts.failures)
+        return pool.take_stream_link(endpoint, may_share=stream.resumable and call.body == "watch")
+
+    def _delay_to_resume(
+        self, link: AsyncConnection, stream: Stream[T], reading: StreamAttempts, error: AdminError
+    ) -> float:
+        """Return the seconds until a stream's next connection; raise if there is none."""
+        if self._should_fail_over(error, scope_of(stream.call)):
+            self._avoid(link)
+            reading.attempts.blame(link.channel.endpoint, error)
+        return reading.after(error, monotonic())
 
     async def _items_of(
         self, link: AsyncConnection, stream: Stream[T], reading: StreamAttempts, waits: Waits

@@ -412,7 +412,8 @@ class _Watch(Stream[KvWatchEvent]):
         assert call.convert is not None
         self.trail = Trail()
         super().__init__(call.returning(self.trail.noting(call.convert)))
-        self._watch = KvWatch.FromString(call.request.watch.data)
+        self._request = self.call.request.watch
+        self._watch = KvWatch.FromString(self._request.data)
 
     def starter(self) -> Aggregate[None] | None:
         """Return the request for the current revision, unless the first one is known."""
@@ -420,13 +421,13 @@ class _Watch(Stream[KvWatchEvent]):
 
     def take(self, reply: KvWatchEvents) -> Iterable[KvWatchEvent]:
         """Return the changes in a reply."""
-        if reply.revision >= self._watch.start_revision:  # It may not exist yet.
-            self._watch.start_revision = reply.revision + 1
-            self.call.request.watch.data = self._watch.SerializeToString()
-        events = reply.events[:]
+        revision, events = reply.revision, reply.events[:]
+        if revision >= self._watch.start_revision:  # It may not exist yet.
+            self._watch.start_revision = revision + 1
+            self._request.data = self._watch.SerializeToString()
         if len(events) > 1:
-            return self._one_by_one(events, reply.revision)
-        self.revision = max(self.revision, reply.revision)
+            return self._one_by_one(events, revision)
+        self.revision = max(self.revision, revision)
         return events
 
     def _one_by_one(self, events: list[KvWatchEvent], revision: int) -> Iterator[KvWatchEvent]:

@@ -25,6 +25,8 @@ READER_BURST: Final = 0.5
 
 _WOKEN_LEAST: Final = 8
 """Waiting tasks that are woken together at least."""
+_WORKED_AGE_MAX: Final = SLOW_SECONDS / 50
+"""Short steps share a reading of the processor time, since that is a system call."""
 
 T = TypeVar("T")
 clock = time.perf_counter
@@ -61,6 +63,7 @@ class Rounds:
         # The tasks that wait for their turn, in order, each with the future that wakes it.
         self._turns: OrderedDict[object, asyncio.Future[None]] = OrderedDict()
         self._turns_taken = 0  # Since tasks were last woken.
+        self._worked = self._worked_at = 0.0  # The thread's processor time, and when it was read.
         self.slow_steps = 0
         """Steps of requests that took more than `SLOW_SECONDS` of processor time."""
 
@@ -121,13 +124,16 @@ class Rounds:
 
     def measured(self, step: Callable[[], T], account: Account) -> T:
         """Return what ``step`` returns; charge its time to the user that it is for."""
-        started, worked = clock(), time.thread_time()
+        started = clock()
+        if started - self._worked_at > _WORKED_AGE_MAX:
+            self._worked, self._worked_at = time.thread_time(), started
+        worked = self._worked
         try:
             return step()
         finally:
             seconds = clock() - started
             account.charge(seconds)
-            if seconds > SLOW_SECONDS:  # Reading the processor time is a system call.
+            if seconds > SLOW_SECONDS:
                 self.slow_steps += time.thread_time() - worked > SLOW_SECONDS
 
     @types.coroutine
