@@ -29,6 +29,8 @@ BOUNDED_SCANS_VERSION: Final = 4
 """The ranges of a transaction of ``kv`` read, and pay for, no pair outside of them."""
 UNREADABLE_TXN_VERSION: Final = 4
 """A transaction of ``kv`` that cannot be parsed is not taken for a delete of release 0.1a."""
+LONG_LOOKUPS_VERSION: Final = 4
+"""Revoking a lease pays more for long keys, and so deletes fewer of them in one step."""
 STANDING_VERSION: Final = 4
 """Every release that opens the data records where its state was copied from."""
 

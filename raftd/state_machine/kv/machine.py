@@ -282,10 +282,10 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         self.changed_leases.add(lease)
         context.delete(LEASE + U64.pack(lease))
 
-    def _pairs_of(self, reader: Reader, lease: int, meter: work.Meter) -> Iterator[Pair]:
-        for key in self.leased_keys.of(reader, lease):
-            meter.add(work.LOOKUP + len(key))
-            if (record := reader.get(stored := KEY + key)) is None:
+    def _pairs_of(self, context: ApplyContext, lease: int, meter: work.Meter) -> Iterator[Pair]:
+        for key in self.leased_keys.of(context, lease):
+            meter.add(work.of_lookup(context, key))
+            if (record := context.get(stored := KEY + key)) is None:
                 raise CorruptionError(f"lease {lease} of 'kv' has a key that does not exist")
             yield stored, record
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from raftd.state_machine.interface import ApplyContext
 from raftd.state_machine.kv.refusals import Reason, refused
-from raftd.storage.cluster_settings import WORK_LIMIT_VERSION
+from raftd.storage.cluster_settings import LONG_LOOKUPS_VERSION, WORK_LIMIT_VERSION
 
 COST_MAX: Final = 250_000_000
 """The cost of one command."""
@@ -23,6 +23,9 @@ SEEK: Final = 80_000
 """Beginning to read a range, or a page of the history."""
 LOOKUP: Final = 13_000
 """Reading one key of a lease."""
+LOOKUP_KEY_BYTE: Final = 25
+LOOKUP_FREE_BYTES: Final = 1024
+"""On top of that, for each byte of the key beyond these: long keys have large index blocks."""
 VISIT: Final = 2_000
 """A pair of a range, whether it is returned, counted or skipped; its bytes come on top."""
 SORT: Final = 400
@@ -46,6 +49,14 @@ _REPORT_COST: Final = 20_000_000
 def limits_work(context: ApplyContext) -> bool:
     """Return whether `COST_MAX` is in force; members of earlier releases do not know it."""
     return context.settings.cluster_version >= WORK_LIMIT_VERSION
+
+
+def of_lookup(context: ApplyContext, key: bytes) -> int:
+    """Return the cost of reading one key of a lease."""
+    cost, excess = LOOKUP + len(key), len(key) - LOOKUP_FREE_BYTES
+    if excess > 0 and context.settings.cluster_version >= LONG_LOOKUPS_VERSION:
+        cost += LOOKUP_KEY_BYTE * excess
+    return cost
 
 
 class Meter:

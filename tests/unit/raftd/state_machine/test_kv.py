@@ -291,6 +291,14 @@ def test_a_lease_with_many_keys_is_revoked_in_steps(monkeypatch: pytest.MonkeyPa
     assert not bench.machine.leases
 
 
+@pytest.mark.parametrize(("version", "steps"), [(3, 1), (4, 2)])
+def test_a_lease_with_long_keys_is_revoked_in_shorter_steps(version, steps):
+    bench = Bench(ClusterSettings(cluster_version=version))
+    bench.run(grant(1), *[put(b"%16384d" % number, b"", lease=1) for number in range(400)])
+    assert sum(bench.result(revoke(1)).deleted for _ in range(steps)) == 400
+    assert not bench.machine.leases
+
+
 def test_invalid_leases_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     set_limit(monkeypatch, "LEASES_MAX", 2)
     bench = Bench()
