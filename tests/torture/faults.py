@@ -92,7 +92,8 @@ class Kill(Fault):
         return self.some(1)
 
     def begin(self) -> None:
-        self.victims = self.choose()
+        # A node that is down belongs to another fault, which starts it again.
+        self.victims = [each for each in self.choose() if each not in self.scene.down]
         self.note = f"{self.victims}"
         self.died = self.scene.strike(self.victims)
 
