@@ -132,7 +132,8 @@ def _guard(kind: type) -> None:
     own = (access.around(hook) for hook in hooks if hook not in (None, access.get_attribute))
     type.__setattr__(kind, "__getattribute__", next(own, access.get_attribute))
     for value in (value for base in kind.__mro__ for value in vars(base).values()):
-        lock = vars(value).get("lock") if issubclass(type(value), cached_property) else None
+        is_standard = getattr(type(value), "__get__", None) is cached_property.__get__
+        lock = vars(value).get("lock") if is_standard else None
         if lock and not isinstance(lock, access.GetterLock):
             value.lock = access.GetterLock(lock)
 

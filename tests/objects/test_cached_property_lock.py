@@ -3,10 +3,13 @@
 import functools
 import threading
 
+import pytest
+
 import raftd
 
 
-def test_a_read_does_not_wait_for_a_getter_that_waits_for_it(member):
+@pytest.mark.parametrize("way", ["read", "read in a setter", "call"])
+def test_the_node_does_not_wait_for_a_getter_that_waits_for_it(member, way):
     computing, has_read, waits = threading.Event(), threading.Event(), []
 
     class Shop(raftd.Replicated):
@@ -21,11 +24,50 @@ def test_a_read_does_not_wait_for_a_getter_that_waits_for_it(member):
         def read(self):
             return self.total
 
-    shop = member(Shop, 4).root
+        @raftd.replicated
+        def use(self):
+            return self.total
+
+        level = property(None, lambda self, _: self.read())
+
+    one = member(Shop, 4)
+    shop = one.root
     thread = threading.Thread(target=lambda: shop.total)
     thread.start()
     assert computing.wait(30)
-    assert shop.read() == 1
+    if way == "read in a setter":
+        shop.level = 1
+    else:
+        assert (shop.read() if way == "read" else one.call("use")) == 1
     has_read.set()
     thread.join()
     assert waits == [True]
+
+
+def test_a_setter_takes_the_lock(member):
+    getter = functools.cached_property(lambda self: lock.locked())
+    if not hasattr(getter, "lock"):
+        pytest.skip("this version of Python has no such lock")
+    lock = getter.lock = threading.Lock()
+
+    class Shop(raftd.Replicated):
+        _was_locked = getter
+        level = property(None, lambda self, _: self._was_locked)
+
+    shop = member(Shop, 4).root
+    shop.level = 1
+    assert shop._was_locked
+
+
+def test_a_getter_of_the_program_keeps_its_lock():
+    class Locked(functools.cached_property):
+        def __get__(self, instance, owner=None):
+            return self.lock
+
+    getter = Locked(len)
+    lock = getter.lock = threading.Lock()
+
+    class Shop(raftd.Replicated):
+        own = getter
+
+    assert Shop().own is lock

@@ -258,21 +258,29 @@ class Watch:
 
 
 class GetterLock:
-    """Replaces the lock that a ``cached_property`` has before Python 3.12; reads pass it by.
+    """Replaces the lock that a ``cached_property`` has before Python 3.12.
 
-    A read holds the state's lock, for which the getter may be waiting in another thread.
+    Reads and replicated methods pass it by: in another thread the getter may be waiting for them.
     """
 
     def __init__(self, lock: Any) -> None:
         self._lock = lock
 
     def __enter__(self) -> None:
-        if _current.watch is None:
+        if _may_wait():
             self._lock.__enter__()
 
     def __exit__(self, *error: object) -> None:
-        if _current.watch is None:
+        if _may_wait():
             self._lock.__exit__(*error)
+
+
+def _may_wait() -> bool:
+    """Return whether this thread runs neither a replicated method nor a read."""
+    watch = _current.watch
+    while watch is not None and watch._state.reader != threading.get_ident():  # It is a setter's.
+        watch = watch._outer
+    return watch is None and not applying.version
 
 
 def run_watched(state: State, read: Callable[[], Any]) -> Any:
