@@ -144,3 +144,8 @@ def test_a_proxy_computes_a_cached_property_again():
             for total in (1, 2, 3):
                 assert (cart.total, cart._total) == (total, total)
                 cart.add(1)
+
+
+def test_marking_a_caching_descriptor_is_refused_with_advice():
+    with pytest.raises(TypeError, match="mark a method that calls it"):
+        raftd.readonly(functools.cache(Cart.memo))

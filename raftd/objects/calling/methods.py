@@ -387,7 +387,12 @@ def _problem_of(function: Any, *, readonly: bool) -> str:
         return "cannot be a replicated method; mark a method instead"
     if isinstance(function, Method):
         return "is marked twice; keep one of @raftd.replicated and @raftd.readonly"
-    if isinstance(function, (staticmethod, classmethod)) or not signature_of(function).parameters:
+    try:
+        is_unbound = isinstance(function, (staticmethod, classmethod))
+        takes_self = not is_unbound and signature_of(function).parameters
+    except ValueError:
+        return "is not a function after its other decorator; mark a method that calls it instead"
+    if not takes_self:
         return "must take self: a replicated or read-only method belongs to one object"
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         return "cannot be async: it runs between two entries of the log"
