@@ -482,3 +482,58 @@ def test_pydantic_uses_the_recorded_default_as_it_would_its_own(statement):
     later = "pydantic.create_model('Later', key=(Key, ...))(key={})"
     outside = f"Job().key.n, {later}.key.n, Tags().all"
     assert eval(outside, vars(cluster.nodes[0].program.enter())) == (4000, 4000, [4, 4])
+
+
+_WRITTEN = """
+class Scaled:
+    @pydantic.field_validator("n", check_fields=False)
+    def scale(cls, n, info): return n * info.data["unit"]
+@raftd.storable
+class Job(pydantic.BaseModel, Scaled, validate_default=True, extra="allow"):
+    unit: int = 10
+    n: int = pydantic.Field({0}, validation_alias=pydantic.AliasChoices(
+        "N", pydantic.AliasPath("ns", 0)))
+    raw: float = pydantic.Field({0}, validate_default=False)
+    switched: float = pydantic.Field(1, validate_default={0} == 3)
+    _seen: int = 0
+    def model_post_init(self, _): self._seen = self.n
+@raftd.storable
+@pydantic.dataclasses.dataclass
+class Limit(Scaled): unit: int; n: int = pydantic.Field({0}, validate_default=True)
+@raftd.storable
+@dataclasses.dataclass
+class Plain: n: float = {0}
+@raftd.storable
+class Holder(pydantic.BaseModel, validate_default=True): plain: Plain
+"""
+
+
+@pytest.mark.parametrize(
+    "made",
+    [
+        "Job().raw, Job().switched",
+        "Job(unit=2).n",
+        "Limit(2)",
+        "Holder(plain={})",
+        "Job.model_construct(unit=2, more=1), Job.model_construct(None)",
+        "Job.model_construct({'n'})",
+        "Job.model_construct(set(), N=9), Job.model_construct(_fields_set=set(), ns=[9])",
+    ],
+)
+def test_a_recorded_default_is_validated_as_in_its_release(made):
+    cluster = Cluster(release(_WRITTEN.format(3)))
+    for default in (4, 3):
+        for count in (1, 3):
+            deploy(cluster, release(_WRITTEN.format(default)), count)
+            run(cluster, f"self.held = [{made}]")
+        own = eval(f"repr([{made}])", vars(cluster.nodes[0].program.enter()))
+        run(cluster, f"assert repr([{made}]) == {own!r}")
+
+
+def test_a_default_that_cannot_be_stored_is_not_recorded_as_written():
+    source = """@raftd.storable
+class Login(pydantic.BaseModel, validate_default=True): word: pydantic.SecretStr = "sesame"
+"""
+    records = repr(Cluster(release(source)).nodes[0].records())
+    assert "Login" in records
+    assert "sesame" not in records

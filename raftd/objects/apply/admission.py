@@ -200,7 +200,9 @@ class _Admission:
             for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
                 older = (field not in one.data for _, one, _ in self._instances(owner))
                 if not part.is_retired and (
-                    is_in(part.default) or (is_in(part.first) and any(older))
+                    is_in(part.default)
+                    or is_in(part.unvalidated)
+                    or (is_in(part.first) and any(older))
                 ):
                     return f"the default of {owner}.{field}"
         return next((where for where, one, _ in self._instances(name) if has_it(one)), "")

@@ -169,8 +169,8 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
         before = state.schemas.get(name)
         if not schemas.follows(schema, before):
             continue  # Another member has proposed it too.
-        values = (text for part in schema.parts.values() for text in (part.first, part.default))
-        decode_given(f"[{','.join(filter(None, values))}]".encode(), set())
+        values = (text for part in schema.parts.values() for text in part.values())
+        decode_given(f"[{','.join(values)}]".encode(), set())
         own = mine.get(name)
         if own is not None and (why := schemas.conflict(name, schema, own)):
             raise CannotApply(why)

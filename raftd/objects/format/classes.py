@@ -265,20 +265,21 @@ class Record(Form):
 
     def initial(self, name: str) -> Any:
         """Return the value of a field in a new instance; None if it has none or a random one."""
-        return copy.deepcopy(_or_none(self._initials[name]))
+        return copy.deepcopy(_or_none(self._initials[name][0]))
 
     @cached_property
-    def _initials(self) -> dict[str, Any]:
+    def _initials(self) -> dict[str, tuple[Any, Any]]:
+        """The default of each field, and the value from which pydantic makes it, if it does."""
         found = {}
         for name in self.names:
             value, factory = self.defaults.get(name, _MISSING), self._factories.get(name)
             if (field := self._validated.get(name)) is not None:
                 value, factory = _default_of(field), field.default_factory
-            found[name] = value if factory is None else _constant_of(factory)
-            if field is not None and found[name] is not _MISSING:
-                found[name] = pydantic_fields.converted_default(
-                    self.kind, self.own_name(name), field, found[name]
-                )
+            value = value if factory is None else _constant_of(factory)
+            found[name] = value, _MISSING
+            if value is not _MISSING and pydantic_fields.validates_default(self.kind, field):
+                own = self.own_name(name)
+                found[name] = pydantic_fields.converted_default(self.kind, own, field, value), value
         return found
 
     def needs(self, data: Any) -> Iterable[str]:
@@ -290,14 +291,15 @@ class Record(Form):
 
     def parts(self, text: _Text) -> dict[str, Part]:
         found = {}
-        for name, value in self._initials.items():
-            default = None if value is _MISSING else text(value)
+        for name, values in self._initials.items():
+            default, unvalidated = (None if each is _MISSING else text(each) for each in values)
             field = self._validated.get(name)
             is_optional = name in self.defaults or name in self._factories
             has_factory = name in self._factories or bool(field and field.default_factory)
             found[name] = Part(
                 default,
                 default,
+                unvalidated=default and unvalidated,  # Not that of a `SecretStr`.
                 is_required=not is_optional if field is None else field.is_required(),
                 is_compared=self._is_compared(name),
                 is_hashed=self._is_hashed(name),

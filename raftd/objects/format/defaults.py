@@ -11,10 +11,10 @@ import inspect
 from typing import Any
 
 from raftd.objects.format import classes, pydantic_fields
-from raftd.objects.format.codec import decode, own_schema, text_of
+from raftd.objects.format.codec import own_schema, parse_text, text_of
 from raftd.objects.format.features import applying
 from raftd.objects.format.placeholders import hand_over
-from raftd.objects.format.schemas import Schema
+from raftd.objects.format.schemas import Part, Schema
 
 
 def follow(schemas: dict[str, Schema]) -> None:
@@ -32,26 +32,33 @@ def follow(schemas: dict[str, Schema]) -> None:
             (_wrap_model if isinstance(form, classes.Model) else _wrap_constructor)(form)
 
 
-def _differences(form: classes.Form, schema: Schema) -> dict[str, bytes]:
-    """Return the recorded defaults that are not those of the class, by its names of the fields."""
+def _differences(form: classes.Form, schema: Schema) -> dict[str, Part]:
+    """Return the recorded fields with other defaults than the class has, by its names for them."""
     if form not in schema.cache:
         schema.cache[form] = {
-            form.own_name(name): recorded.default.encode()
+            form.own_name(name): recorded
             for name, part in own_schema(form).parts.items()
-            if (recorded := schema.parts.get(name)) and recorded.default not in (None, part.default)
+            if (recorded := schema.parts.get(name)) and recorded.default is not None
+            if (recorded.default, recorded.unvalidated) != (part.default, part.unvalidated)
         }
-    found: dict[str, bytes] = schema.cache[form]
+    found: dict[str, Part] = schema.cache[form]
     return found
 
 
-def _in_effect(kind: type) -> dict[str, bytes]:
+def _in_effect(kind: type) -> dict[str, Part]:
     form = classes.BY_TYPE.get(kind)
     schema = form and applying.version and applying.schemas.get(form.name)
     return _differences(form, schema) if form and schema else {}
 
 
 def _default(kind: type, name: str) -> Any:
-    return hand_over(decode(_in_effect(kind)[name]))
+    """Return a recorded default as it was written in the class."""
+    part = _in_effect(kind)[name]
+    return _value(part.unvalidated or part.default)
+
+
+def _value(text: str | None) -> Any:
+    return hand_over(parse_text(text or "null"))
 
 
 def _has_own_default(form: classes.Form, instance: Any, name: str) -> bool:
@@ -76,11 +83,11 @@ def _wrap_constructor(form: classes.Record) -> None:
         arguments = {name: keywords for name in defaults if (keywords := form.keywords(name))}
         for name, keywords in () if form.validates else arguments.items():
             if positional.isdisjoint([name, *keywords]) and kwargs.keys().isdisjoint(keywords):
-                kwargs[keywords[-1]] = hand_over(decode(defaults[name]))
+                kwargs[keywords[-1]] = _value(defaults[name].default)
         result = original(first, *args, **kwargs)
         for name in defaults.keys() - arguments:
             if _has_own_default(form, first, name):
-                object.__setattr__(first, name, hand_over(decode(defaults[name])))
+                object.__setattr__(first, name, _value(defaults[name].default))
         return result
 
     setattr(kind, *(("__new__", staticmethod(construct)) if is_tuple else ("__init__", construct)))
@@ -93,11 +100,14 @@ def _wrap_model(form: classes.Record) -> None:
 
     @functools.wraps(original)
     def construct(made: Any, /, *args: Any, **kwargs: Any) -> Any:
-        model = original(made, *args, **kwargs)
-        for name in _in_effect(made) if made is kind else ():
-            if name not in {*private, *kwargs, *model.model_fields_set}:
-                vars(model)[name] = _default(kind, name)
-        return model
+        if made is kind and _in_effect(kind) and not kind.__pydantic_root_model__:
+            fields = kind.model_fields
+            given = {key for key in fields if pydantic_fields.is_given(key, fields[key], kwargs)}
+            omitted = _in_effect(kind).keys() - given - private.keys()
+            kwargs |= {name: _default(kind, name) for name in omitted}
+            if (args[0] if args else kwargs.get("_fields_set")) is None:
+                args, kwargs["_fields_set"] = args[1:], given
+        return original(made, *args, **kwargs)
 
     kind.model_construct = classmethod(construct)
     private.update({name: _private_field(kind, name, own) for name, own in private.items()})

@@ -2,24 +2,30 @@
 
 import copy
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from raftd.objects.format.schemas import Part
+
+
+def validates_default(kind: Any, field: Any) -> bool:
+    if field is None or field.validate_default is not None:
+        return bool(field and field.validate_default)
+    config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
+    return bool(config.get("validate_default"))
+
 
 def converted_default(kind: Any, name: str, field: Any, default: Any) -> Any:
-    """Return the default of a field of pydantic as a new instance has it."""
-    config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
-    if not (field.validate_default or config.get("validate_default")):
-        return default
+    """Return a default that pydantic validates as a new instance has it."""
     with suppress(Exception):  # The model is frozen, or its validators need other fields.
         blank = kind.model_construct()
         kind.__pydantic_validator__.validate_assignment(blank, name, copy.deepcopy(default))
         return getattr(blank, name)
     with suppress(Exception):
         adapter = sys.modules["pydantic"].TypeAdapter(field.rebuild_annotation())
-        return adapter.validate_python(default)
+        return adapter.validate_python(copy.deepcopy(default))
     return default
 
 
@@ -31,6 +37,15 @@ def keywords(kind: type, own: str, field: Any) -> list[str]:
     # The last one yields to all others, also to a path into another argument.
     found = [*aliases, own] if by_name else aliases
     return [each for each in found if type(each) is str] if type(found[-1]) is str else []
+
+
+def is_given(name: str, field: Any, values: dict[str, Any]) -> bool:
+    """Return whether ``model_construct`` finds a field among its keywords."""
+    alias, missing = field.validation_alias, sys.modules["pydantic_core"].PydanticUndefined
+    return any(
+        key in values if isinstance(key, str) else key.search_dict_for_path(values) is not missing
+        for key in filter(None, (name, field.alias, *getattr(alias, "choices", [alias])))
+    )
 
 
 class Validators:
@@ -46,7 +61,7 @@ class Validators:
     def __init__(
         self,
         holder: Any,
-        differing: Callable[[type], Collection[str]],
+        differing: Callable[[type], Mapping[str, Part]],
         default: Callable[[type, str], Any],
     ) -> None:
         self._holder, self._differing, self._default = holder, differing, default
@@ -58,7 +73,9 @@ class Validators:
     def __getattr__(self, name: str) -> Any:
         if name[0] == "_":
             raise AttributeError(name)
-        fields = tuple((kind, each) for kind in self._configs for each in self._differing(kind))
+        fields = tuple(
+            (kind, each) for kind in self._configs for each in self._differing(kind).items()
+        )
         if fields not in self._by_fields:
             self._by_fields[fields] = self._compile()
         return getattr(self._by_fields[fields], name)
@@ -77,14 +94,15 @@ class Validators:
         }
         if node.get("type") != "model-field":
             name = "root" if node.get("root_model") is True else node.get("name")
-        if type(name) is str and "schema" in made and name in self._differing(owner):
+        if type(name) is str and "schema" in made and (part := self._differing(owner).get(name)):
             inner = made["schema"]
             made["schema"] = {
                 "type": "default",
                 "schema": inner["schema"] if inner["type"] == "default" else inner,
                 "default_factory": partial(self._default, owner, name),
-                "validate_default": False,  # It was recorded after its validation.
             }
+            if part.type:  # For a class that is not pydantic's, its holder decides.
+                made["schema"]["validate_default"] = part.unvalidated is not None
         return made
 
     def _compile(self) -> Any:
@@ -103,7 +121,7 @@ class Validators:
 def redirect_defaults(
     holder: Any,
     kinds: set[type],
-    differing: Callable[[type], Collection[str]],
+    differing: Callable[[type], Mapping[str, Part]],
     default: Callable[[type, str], Any],
 ) -> None:
     """Give a class of pydantic `Validators`, if it builds one of ``kinds``."""

@@ -48,6 +48,10 @@ class Part(NamedTuple):
     type: str = ""  # That to which the class converts the field. Of hooks: the built-in base.
     is_added: bool = False  # The class was recorded without it.
     is_retired: bool = False  # No member has it any longer.
+    unvalidated: str | None = None  # The default as it is written, if pydantic validates it.
+
+    def values(self) -> list[str]:
+        return [each for each in (self.first, self.default, self.unvalidated) if each is not None]
 
 
 _USUAL: Final = list(Part._field_defaults.items())
@@ -108,7 +112,7 @@ def _parse(text: str) -> tuple[str, dict[str, Part], int, str]:
     if type(number) is not int or family not in {*RECORDS, ENUM, FLAG, HOOKS, OBJECT}:
         raise ValueError(text)
     for part in set(parts.values()):
-        values = [json.loads(each) for each in (part.first, part.default) if each is not None]
+        values = [json.loads(each) for each in part.values()]
         if family == FLAG and not (values and type(values[0]) is int and values[0] > 0):
             raise ValueError(text)
     return family, parts, number, "".join(hashing)
@@ -148,8 +152,10 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
     found = [member.parts[key] for member in members if key in member.parts]
     if found and found.count(part) == len(found):
         return part
-    if len({(each.default, each.is_required) for each in found}) == 1:
-        part = part._replace(default=found[0].default, is_required=found[0].is_required)
+    defaults = {(each.default, each.unvalidated, each.is_required) for each in found}
+    if len(defaults) == 1:
+        default, unvalidated, is_required = defaults.pop()
+        part = part._replace(default=default, unvalidated=unvalidated, is_required=is_required)
     return part._replace(is_retired=not found)
 
 
