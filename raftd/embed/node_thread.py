@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import signal
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
@@ -60,6 +61,7 @@ class NodeThread:
         self._start, self._context = start, copy_context()
         self._stop: Step | None = None
         self._thread = DaemonThread(self._run, "raftd")
+        self._starter_id = threading.get_native_id()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopping = asyncio.Event()
         self._starting: asyncio.Task[None] | None = None
@@ -109,11 +111,19 @@ class NodeThread:
     def _run(self) -> None:
         try:
             if self._stop is None and not self._is_inherited:
+                self._block_sigpipe()
                 self._run_loop()
         except BaseException as error:
             self._error = error
         finally:
             self._started.end()
+
+    def _block_sigpipe(self) -> None:
+        """Keep a write to a client that has left from ending the program; asyncio does not."""
+        # Only if needed, because children inherit the mask. A greenlet has the program's mask.
+        is_thread = threading.get_native_id() != self._starter_id
+        if is_thread and signal.getsignal(signal.SIGPIPE) != signal.SIG_IGN:
+            signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGPIPE})
 
     def _run_loop(self) -> None:
         self._loop = loop = asyncio.new_event_loop()
