@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
 from contextlib import ExitStack
 from errno import EACCES, EAGAIN, ECONNREFUSED, ENOENT, EPERM, errorcode
+from functools import partial
 from math import inf
 from time import monotonic
-from types import BuiltinMethodType
+from types import BuiltinMethodType, FrameType
 from typing import Any, Final
 
 from raftwire.credentials import credentials_of, trusted_owner
@@ -39,15 +41,27 @@ def raise_if_interrupt(error: OSError, due: float = inf, method: object = None) 
     """
     if error.errno is not None or (trace := error.__traceback__) is None:
         return
-    if isinstance(error, TimeoutError):
-        if error.args != ("timed out",):
-            raise error  # That of a ``gevent.Timeout`` comes from gevent's code, too.
-        if monotonic() >= due and not isinstance(method, BuiltinMethodType):
-            return
-    while trace.tb_next is not None:
-        trace = trace.tb_next
-    if trace.tb_frame.f_globals.get("__name__", "").partition(".")[0] not in _SOCKET_PACKAGES:
+    is_timeout = isinstance(error, TimeoutError)
+    if is_timeout and error.args != ("timed out",):
+        raise error  # That of a ``gevent.Timeout`` comes from gevent's code, too.
+    frames = [trace.tb_frame]
+    while (trace := trace.tb_next) is not None:
+        frames.append(trace.tb_frame)
+    if frames[-1].f_globals.get("__name__", "").partition(".")[0] in _SOCKET_PACKAGES:
+        return
+    is_wrapped = not isinstance(method, BuiltinMethodType)
+    if not (is_timeout and is_wrapped and monotonic() >= due) or _has_signal_handler(frames):
         raise error
+
+
+def _has_signal_handler(frames: list[FrameType]) -> bool:
+    """Return whether one of the frames runs a handler that is installed."""
+    for handler in filter(callable, map(signal.getsignal, signal.valid_signals())):
+        function = handler.func if isinstance(handler, partial) else handler
+        code = getattr(function, "__code__", getattr(type(function).__call__, "__code__", None))
+        if any(frame.f_code is code for frame in frames):
+            return True
+    return False
 
 
 def resolve(url: Url, flags: int = 0) -> list[Address]:

@@ -645,3 +645,33 @@ except TimeoutError:
 
 def test_an_alarm_may_coincide_with_the_timeout_of_the_socket(single):
     subprocess.run([sys.executable, "-c", ALARM_AT_TIMEOUT, single], check=True, timeout=DEADLINE)
+
+
+ALARM_IN_WRAPPER = """
+import functools, signal, socket, sys, raftwire
+
+def alarm(*_):
+    raise TimeoutError("timed out")
+
+def recv(sock, size, wrapped=socket.socket.recv):
+    try:
+        return wrapped(sock, size)
+    except TimeoutError:
+        signal.raise_signal(signal.SIGALRM)
+
+class Alarm:
+    __call__ = alarm
+
+client = raftwire.Client(sys.argv[1], timeout=60)
+socket.socket.recv, raftwire._transport._connection.BLOCK_MAX_S = recv, 0.01
+for handler in (alarm, functools.partial(alarm), Alarm(), Alarm().__call__):
+    signal.signal(signal.SIGALRM, handler)
+    try:
+        sys.exit(next(client.kv.watch("idle")))
+    except TimeoutError:
+        pass
+"""
+
+
+def test_an_alarm_may_coincide_with_the_timeout_of_a_wrapped_socket(single):
+    subprocess.run([sys.executable, "-c", ALARM_IN_WRAPPER, single], check=True, timeout=DEADLINE)
