@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from types import FrameType, TracebackType
 from typing import Any, Self
 
+from raftwire._locks._statement import at_end, watched
+
 
 @dataclass(slots=True)
 class _Block:
@@ -16,6 +18,7 @@ class _Block:
 
     task: "asyncio.Task[Any]"
     owner: object
+    wrapper: object  # None if a statement has entered the term itself.
     cancelling: int
     cancelled: bool = False
 
@@ -26,6 +29,12 @@ def _owner(caller: FrameType) -> object:
         return caller
     stack = caller.f_locals["self"]
     return getattr(stack, "_exit_callbacks", stack)  # `pop_all` moves them to another stack.
+
+
+def _wrapper(caller: FrameType) -> object:
+    """Return the first argument of a function that enters or leaves a block, such as ``self``."""
+    code = caller.f_code
+    return caller.f_locals.get(code.co_varnames[0]) if code.co_argcount else None
 
 
 class Term(int):
@@ -84,19 +93,33 @@ class Term(int):
     async def __aenter__(self) -> Self:
         task = asyncio.current_task()
         assert task is not None
-        self._blocks.append(block := _Block(task, _owner(sys._getframe(1)), task.cancelling()))
+        caller, is_statement = sys._getframe(1), at_end(self, lambda: None) is not None
+        wrapper = None if is_statement else _wrapper(caller)
+        self._blocks.append(block := _Block(task, _owner(caller), wrapper, task.cancelling()))
         if self.ended.is_set():
             task.get_loop().call_soon(self._cancel, block)
         return self
 
+    def _block_of(self, caller: FrameType) -> _Block:
+        """Return the block that ends. Another task may close a generator, a stack or a wrapper."""
+        task, owner, blocks = asyncio.current_task(), _owner(caller), self._blocks
+        if owned := [each for each in blocks if each.owner is owner]:
+            return owned[-1]
+        wrapper = _wrapper(caller)
+        wrapped = [each for each in blocks if wrapper is not None and each.wrapper is wrapper]
+        if found := [each for each in wrapped or blocks if each.task is task] or wrapped:
+            return found[-1]
+        raise RuntimeError(
+            f"term {self:d} was not entered here: leave it in the task that has entered it, or"
+            " keep it in an AsyncExitStack"
+        )
+
+    @watched
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
     ) -> bool:
         """Suppress the cancellation that the end of the term has caused, and no other."""
-        task, owner = asyncio.current_task(), _owner(sys._getframe(1))
-        # Another task may close a generator or a stack, and a wrapper leaves from another frame.
-        owned = [each for each in self._blocks if each.owner is owner]
-        block = (owned or [each for each in self._blocks if each.task is task])[-1]
+        block = self._block_of(sys._getframe(1))
         self._blocks = [each for each in self._blocks if each is not block]
         self._leave(error)
         # As `asyncio.timeout`: another cancellation at the same time is not swallowed.

@@ -135,3 +135,60 @@ def test_another_task_closes_the_stack_to_which_a_term_was_moved(start):
         await asyncio.sleep(0)
 
     asyncio.run(main())
+
+
+class Service:
+    def __init__(self, term):
+        self.term = term
+
+    async def start(self):
+        await self.term.__aenter__()
+
+    async def stop(self):
+        await self.term.__aexit__(None, None, None)
+
+    async def stop_in_job(self):
+        async with self.term:
+            await self.stop()
+            self.term.end()
+            await asyncio.Future()
+
+
+@pytest.mark.parametrize("stop", [Service.stop, Service.stop_in_job])
+def test_another_task_leaves_the_wrapper_of_a_term(start, stop):
+    term = next(start().node(1).leadership())
+
+    async def other_job():
+        await Service(term).start()
+        await asyncio.Future()
+
+    async def main():
+        await (service := Service(term)).start()
+        other = asyncio.create_task(other_job())
+        await asyncio.create_task(stop(service))
+        with pytest.raises(RuntimeError, match="in the task that has entered"):
+            await service.stop()
+        term.end()  # It must not cancel this task.
+        await asyncio.wait({other})
+        assert other.cancelled()
+
+    asyncio.run(main())
+
+
+def test_tasks_share_the_wrapper_of_a_term(start):
+    service = Service(next(start().node(1).leadership()))
+
+    async def other_job():
+        await service.start()
+        await asyncio.Future()
+
+    async def main():
+        await service.start()
+        other = asyncio.create_task(other_job())
+        await asyncio.sleep(0)
+        await service.stop()
+        service.term.end()
+        await asyncio.wait({other})
+        assert other.cancelled()
+
+    asyncio.run(main())
