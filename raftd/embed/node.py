@@ -365,6 +365,8 @@ class Node:
         """
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
+        if math.isnan(timeout):
+            raise ValueError("a timeout is a number of seconds, not nan")
         key = one_key(key, idempotency_key)
 
         def attempt(seconds: float) -> Awaitable[bytes | None]:

@@ -26,6 +26,7 @@ import pytest
 import raftd
 from raftctl.ports import free_port
 from raftd.storage.identity import IdentityError
+from raftwire import kv
 from tests.harness.processes import environment, wait_for
 from tests.repo.tree import ROOT
 
@@ -511,3 +512,16 @@ def test_the_job_runs_once_and_the_program_handles_its_own_interrupt(programs: P
     assert programs.processes[worker].wait(30) == 0
     assert programs.lines(worker)[-1] == "the program handles its own Ctrl-C"
     wait_for("another node to work", lambda: len(working(1, 2, 3)) == 2)
+
+
+def test_a_proposal_with_a_timeout_of_nan_is_not_applied(tmp_path: Path) -> None:
+    async def main() -> None:
+        node = raftd.Node(1, addresses(1), data_dir=tmp_path, state_machine="kv", **QUICK)
+        async with node:
+            await node.ready()
+            with pytest.raises(ValueError, match=r"(?i)nan"):
+                await node.propose(kv.put("refused", "v"), timeout=float("nan"))
+            await node.propose(kv.put("next", "v"))
+            assert await node.kv.get("refused") is None
+
+    asyncio.run(main())
