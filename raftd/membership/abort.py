@@ -65,6 +65,15 @@ class Abort:
                     "committed",
                 )
             before, plan = node.raft.prs.to_conf_state(), self._planned.request
+            if (
+                node.cluster.outvoted_at
+                and node.raft.lead_transferee
+                and not before.voters_outgoing
+            ):
+                # It can cancel no plan. After this error the request is repeated at the successor.
+                raise AdminError(
+                    Code.NOT_LEADER, f"node {node.id} is outvoted, and is handing over"
+                )
             if before.voters_outgoing or plan is None or self._planned.is_complete():
                 reply = self._outcomes.preview_end(request, require_joint(request, before))
             else:
