@@ -5,6 +5,7 @@ not from the list of transfers: that list is lost in a crash, and the restarted 
 its log before it heard from the member again.
 """
 
+import math
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -36,7 +37,7 @@ class LogHold:
         self._sender = sender
         self._next_index = next_index
         self._now = now
-        self._last_heard: dict[int, float] = {}
+        self._silent_since: dict[int, float] = {}  # Infinite for a member that answers.
 
     def needed_from(self, first_index: int, near: int) -> int:
         """Return the first index that must be kept, or 0 if there is no such limit.
@@ -49,11 +50,11 @@ class LogHold:
             # restarted.
             return first_index
         if not raft.is_leader():
-            self._last_heard.clear()
+            self._silent_since.clear()
             self._sender.forget_all()
             return 0
-        for to in self._last_heard.keys() - raft.prs.ids():
-            del self._last_heard[to]
+        for to in self._silent_since.keys() - raft.prs.ids():
+            del self._silent_since[to]
             self._sender.forget(to)
         return min(self._snapshot_indexes(first_index, near), default=-1) + 1
 
@@ -63,10 +64,10 @@ class LogHold:
         for to, progress in self._raft.prs.iter():
             if to == self._raft.id:
                 continue
-            # A new leader has not heard from anyone yet, so start the timeout now.
-            if progress.recent_active or to not in self._last_heard:
-                self._last_heard[to] = now
-            elif now - self._last_heard[to] > SILENCE_SECONDS:
+            # Silence counts from when it is first seen: the last call may be hours ago.
+            since = min(now, self._silent_since.get(to, now))
+            self._silent_since[to] = math.inf if progress.recent_active else since
+            if now - self._silent_since[to] > SILENCE_SECONDS:
                 self._sender.forget(to)
                 continue
             index = self._index_after_snapshot(to, progress, first_index, near)

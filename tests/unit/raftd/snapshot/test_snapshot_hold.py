@@ -121,3 +121,14 @@ def test_partly_received_snapshots_are_removed_when_they_are_outdated(short_dir:
     files.receive(SnapshotManifest(ahead, 10, bytes(32))).write(0, b"half")
     files.drop_obsolete_parts(29)
     assert [path.stem for path in short_dir.iterdir()] == [ahead]
+
+
+def test_the_time_between_two_compactions_is_not_counted_as_silence() -> None:
+    scene = Scene()
+    scene.at(2, 0)
+    assert scene.needed() == 151
+    scene.now = 2 * SILENCE_SECONDS
+    scene.at(2, 0, heard=False)
+    assert scene.needed() == 151
+    scene.now += SILENCE_SECONDS + 0.1
+    assert scene.needed() == 0
