@@ -130,7 +130,10 @@ def can_roll_back(facts: Facts) -> bool:
         return False
     # A member whose data differs still votes, and stores entries.
     judged = replace(_for_election(facts), differing=(), outvoted={})
-    return assess(judged, facts.voter_sets[-1]).spare >= 0
+    old = facts.voter_sets[-1]
+    if len(old) > 1 and old.isdisjoint(facts.missing):
+        judged = replace(judged, incomplete=())  # Together they elect the one with the longest log.
+    return assess(judged, old).spare >= 0
 
 
 def _for_election(facts: Facts) -> Facts:
