@@ -1,6 +1,7 @@
 """Whole nodes in this event loop, and the most that one round of it has cost."""
 
 import asyncio
+import os
 import time
 import uuid
 from functools import partial
@@ -14,6 +15,7 @@ from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftd.telemetry.logger import new_log
 from raftd.transport.tls import PLAINTEXT
 from raftwire import AdminError, kv
+from raftwire.limits import MIB
 from raftwire.proto import kv_pb2 as pb
 
 PATIENCE = 300.0
@@ -139,6 +141,20 @@ async def _burst(command, count, deleted, folder, scale):
         return longest
 
 
+async def revoke_among_large_values(folder, scale, gauge=time.thread_time):
+    """Return the costliest round of revoking small keys that share their blocks with megabytes."""
+    async with Nodes(folder) as nodes:
+        await nodes.apply([kv.lease_grant(1, 100_000)])
+        for first in range(0, int(10_000 * scale), 50):
+            small = [kv.put(_key(n), b"", lease=1) for n in range(first, first + 50)]
+            large = kv.put(_key(first + 49) + b"+", os.urandom(MIB))
+            await nodes.apply([kv.txn(success=[*small, large])])
+        await nodes.restart()
+        with Rounds(gauge) as rounds:
+            await nodes.apply([kv.lease_revoke(1)])
+        return rounds.most
+
+
 async def install_snapshot(folder, keys, leases, gauge=time.thread_time):
     """Return the costliest round while a member takes a snapshot of leased keys."""
     options = {"compact_entries": "1", "compact_trailing": "1", "history_entries": "10"}
@@ -174,6 +190,7 @@ CASES = {
     "20 ranges of 20,000 keys": partial(
         _burst, kv.txn(success=[kv.look("jobs/", _key(20_000))]), 20, False
     ),
+    "a revocation of 10,000 keys among 200 large values": revoke_among_large_values,
     "a snapshot of 1,000,000 keys with 100,000 leases": lambda folder, scale: install_snapshot(
         folder, int(1_000_000 * scale), int(100_000 * scale)
     ),

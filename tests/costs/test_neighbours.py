@@ -1,0 +1,19 @@
+"""Small keys that share a block with a large value do not read it once for each of them."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from raftwire.limits import MIB
+from tests.costs.rounds import revoke_among_large_values
+
+IO = Path("/proc/thread-self/io")
+
+
+@pytest.mark.skipif(not IO.exists(), reason="needs the I/O accounting of Linux")
+def test_a_revocation_reads_each_of_ten_large_values_a_few_times(short_dir):
+    def bytes_read():
+        return int(IO.read_text().split()[1])
+
+    assert MIB < asyncio.run(revoke_among_large_values(short_dir, 0.05, bytes_read)) < 100 * MIB
