@@ -298,7 +298,7 @@ class Executor:
             self._revision = transaction.revision
         commit(transaction, drafts, announce=moves_items)
         if drafts:
-            show(state, load_schemas(state.tables))
+            show(state, load_schemas(state, state.tables))
 
     def _convert(self, context: ApplyContext) -> None:
         """Replace the record of cluster version 1 by rows."""

@@ -20,7 +20,9 @@ from raftd.objects.calling.local import capture, place_of
 from raftd.objects.format.batch import groups_in
 from raftd.objects.format.calls import join, parse_command, portable
 from raftd.objects.format.codec import decode, encode
+from raftd.objects.format.defaults import follow
 from raftd.objects.format.features import ROWS_VERSION, applying, features_at, using_schemas
+from raftd.objects.format.pydantic_fields import is_redirected
 from raftd.objects.format.tables import DELETED, OBJECT, Draft
 from raftd.objects.state.aliases import note_aliases
 from raftd.objects.state.base import VIEWS, Stateful, attributes_of
@@ -134,7 +136,7 @@ class ObjectMachine(StateMachine):
             revision, state.string_keys = load_header(reader)
             self._executor = Executor(state, self.costs, None, revision)
             tables = self._raftd_preloader.load(reader)
-            schemas = recording.load_schemas(tables)
+            schemas = recording.load_schemas(state, tables)
             with using_schemas(schemas):
                 if is_new and (why := admission.obstacle(state, schemas, tables, reader)):
                     raise CannotApply(
@@ -195,6 +197,8 @@ class ObjectMachine(StateMachine):
     def apply(self, context: ApplyContext, command: bytes) -> bytes:
         """Run a call or a batch; the result includes a checksum of the changes."""
         started = time.perf_counter()
+        if self.state.redirected and not all(map(is_redirected, self.state.redirected)):
+            self.state.redirected = follow(self.state.schemas)
         self.costs.start()
         cluster_version = context.settings.cluster_version
         outer, applying.features = applying.features, features_at(cluster_version)

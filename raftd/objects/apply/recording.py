@@ -187,10 +187,10 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
         draft.delete(_UNCHECKED)
 
 
-def load_schemas(tables: Mapping[str, Table]) -> dict[str, Schema]:
+def load_schemas(state: State, tables: Mapping[str, Table]) -> dict[str, Schema]:
     """Return the recorded schemas, and have the classes of this program follow them."""
     rows = tables[SCHEMAS].rows if SCHEMAS in tables else {}
     texts = {name: row.decode() for name, row in rows.items() if name != _UNCHECKED}
     found = {name: Schema.parse(text, _CODEC) for name, text in texts.items()}
-    follow(found)
+    state.redirected = follow(found)
     return found

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from raftd.objects.format import classes
 from raftd.objects.format.features import applying
+from raftd.objects.format.pydantic_fields import config_of
 
 _COPIERS: Final = ("__copy__", "__deepcopy__", "__replace__", "_replace", "__setstate__")
 _LISTERS: Final = ("__iter__", "_asdict")
@@ -116,7 +117,7 @@ def _prepare(kind: Any) -> None:
         type.__setattr__(kind, "_raftd_carried", property(_replaced))
         for form in list(classes.BY_TYPE.values()):
             if isinstance(form, classes.Record) and form.validates:
-                _prepare_holder(form.kind, has_tuples=issubclass(kind, tuple))
+                _prepare_holder(form.kind, rebuilds=_is_rebuilt(kind, form.kind))
 
 
 # --- copies -------------------------------------------------------------------------------------
@@ -216,9 +217,9 @@ def _listing(original: Any) -> Callable[..., Any]:
     return list_fields
 
 
-def _prepare_holder(kind: Any, *, has_tuples: bool) -> None:
+def _prepare_holder(kind: Any, *, rebuilds: bool) -> None:
     """Count the instances that pydantic takes apart in another class, without calling them."""
-    for name in (*_DUMPERS, *_VALIDATORS * has_tuples):
+    for name in (*_DUMPERS, *_VALIDATORS * rebuilds):
         method = inspect.getattr_static(kind, name, None)
         original = getattr(method, "__func__", method)
         if original is not None and not hasattr(original, "_raftd_lists_parts"):
@@ -229,23 +230,35 @@ def _prepare_holder(kind: Any, *, has_tuples: bool) -> None:
 def _listing_parts(original: Any, *, validates: bool) -> Any:
     @functools.wraps(original)
     def list_parts(*args: Any, **kwargs: Any) -> Any:
-        if applying.version:
-            _count_parts([args[1:], kwargs] if validates else args[0], validates)
+        if applying.version and validates:
+            _count_parts(
+                [args[1:], kwargs], args[0] if isinstance(args[0], type) else type(args[0])
+            )
+        elif applying.version:
+            _count_parts(args[0], None)
         return original(*args, **kwargs)
 
     vars(list_parts)["_raftd_lists_parts"] = True
     return list_parts
 
 
-def _count_parts(value: Any, only_tuples: bool) -> None:
-    """Count a listing of each instance in a value; validation rebuilds only named tuples."""
+def _is_rebuilt(kind: type, holder: type) -> bool:
+    """Return whether the validation of ``holder`` makes a given instance anew from its fields."""
+    config = config_of(holder if config_of(kind) is None else kind)
+    return issubclass(kind, tuple) or (
+        type(config) is dict and config.get("revalidate_instances") == "always"
+    )
+
+
+def _count_parts(value: Any, holder: type | None) -> None:
+    """Count a listing of each instance in a value that is dumped, or validated by ``holder``."""
     form = classes.BY_TYPE.get(type(value))
-    if isinstance(form, classes.Record) and (issubclass(type(value), tuple) or not only_tuples):
+    if isinstance(form, classes.Record) and (holder is None or _is_rebuilt(type(value), holder)):
         _count_listing(value, 1)
         value = form.write(value)
     if issubclass(type(value), (dict, list, tuple, set, frozenset)):
         for item in (*value, *value.values()) if isinstance(value, dict) else value:
-            _count_parts(item, only_tuples)
+            _count_parts(item, holder)
 
 
 def _unlisted(function: Any, /, *args: Any, **kwargs: Any) -> Any:

@@ -223,12 +223,17 @@ class Record(Form):
     def __init__(self, kind: type, name: str, renamed: Mapping[str, str]) -> None:
         super().__init__(kind, name, renamed)
         self._factories: dict[str, Callable[[], Any]] = {}
-        self._validated: dict[str, Any] = {}  # The fields that pydantic converts, as it has them.
 
     @property
     def validates(self) -> bool:
         """Whether it is a model or a dataclass of pydantic."""
-        return isinstance(self, Model) or bool(self._validated)
+        return isinstance(self, Model) or bool(getattr(self.kind, "__pydantic_fields__", None))
+
+    @cached_property
+    def _validated(self) -> dict[str, Any]:
+        """The fields that pydantic converts, as it has them."""
+        fields = pydantic_fields.completed_fields(self.kind) if self.validates else {}
+        return {self.stored_name(key): field for key, field in fields.items()}
 
     def _add_field(self, own: str, default: Any, factory: Any = None) -> None:
         self.names.append(name := self.stored_name(own))
@@ -270,16 +275,19 @@ class Record(Form):
     @cached_property
     def _initials(self) -> dict[str, tuple[Any, Any]]:
         """The default of each field, and the value from which pydantic makes it, if it does."""
-        found = {}
+        found, earlier = {}, dict[str, Any]()
         for name in self.names:
             value, factory = self.defaults.get(name, _MISSING), self._factories.get(name)
             if (field := self._validated.get(name)) is not None:
                 value, factory = _default_of(field), field.default_factory
             value = value if factory is None else _constant_of(factory)
-            found[name] = value, _MISSING
-            if value is not _MISSING and pydantic_fields.validates_default(self.kind, field):
-                own = self.own_name(name)
-                found[name] = pydantic_fields.converted_default(self.kind, own, field, value), value
+            own, written = self.own_name(name), _MISSING
+            if value is not _MISSING:
+                if pydantic_fields.validates_default(self.kind, field):
+                    written = value
+                    value = pydantic_fields.converted_default(self.kind, own, field, value, earlier)
+                earlier[own] = value
+            found[name] = value, written
         return found
 
     def needs(self, data: Any) -> Iterable[str]:
@@ -308,15 +316,9 @@ class Record(Form):
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.
                 is_fixed=not (has_factory or self.is_argument(self.own_name(name))),
-                type="" if field is None else _type_name(self._annotation(name)),
+                type="" if field is None else _type_name(_resolved(self.kind, field.annotation)),
             )
         return found
-
-    def _annotation(self, name: str) -> Any:
-        # `model_rebuild` replaces the fields that the class had when it was declared.
-        fields = getattr(self.kind, "__pydantic_fields__", {})
-        field = fields.get(self.own_name(name), self._validated[name])
-        return _resolved(self.kind, field.annotation)
 
     def _is_compared(self, name: str) -> bool:
         return True
@@ -416,8 +418,6 @@ class _Dataclass(Record):
             if field.name in self._slots or not hasattr(members.get(field.name), "__set__"):
                 factory = field.default_factory
                 self._add_field(field.name, field.default, None if factory is _MISSING else factory)
-        validated = getattr(kind, "__pydantic_fields__", {})
-        self._validated = {self.stored_name(key): field for key, field in validated.items()}
         self._own_defaults = {self.own_name(key): value for key, value in self.defaults.items()}
 
     def _fields_of(self, value: Any) -> dict[str, Any]:
@@ -468,7 +468,6 @@ class Model(Record):
             self.family = schemas.OPEN_MODEL
         for key, field in (kind.model_fields | kind.__private_attributes__).items():
             self._add_field(key, _default_of(field), field.default_factory)
-        self._validated = {self.stored_name(key): field for key, field in kind.model_fields.items()}
 
     def _fields_of(self, value: Any) -> dict[str, Any]:
         found = vars(value) | (value.__pydantic_private__ or {})

@@ -17,8 +17,13 @@ from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.schemas import Part, Schema
 
 
-def follow(schemas: dict[str, Schema]) -> None:
-    """Prepare the classes whose defaults differ from those of ``schemas``."""
+def follow(schemas: dict[str, Schema]) -> list[type]:
+    """Prepare the classes whose defaults differ from those of ``schemas``.
+
+    Returns:
+        The classes of pydantic for which that must be repeated if the program rebuilds them.
+    """
+    holders = []
     forms = [form for form in list(classes.BY_TYPE.values()) if form.name in schemas]
     forms = [form for form in forms if isinstance(form, classes.Record)]
     differing = [form for form in forms if _differences(form, schemas[form.name])]
@@ -26,10 +31,13 @@ def follow(schemas: dict[str, Schema]) -> None:
         for form in list(classes.BY_TYPE.values()):
             if isinstance(form, classes.Record) and form.validates:
                 pydantic_fields.redirect_defaults(form.kind, built, _in_effect, _default)
+                if pydantic_fields.is_redirected(form.kind):
+                    holders.append(form.kind)
     for form in differing:
         if isinstance(form, classes.Record) and not form.follows_log:
             form.follows_log = True
             (_wrap_model if isinstance(form, classes.Model) else _wrap_constructor)(form)
+    return holders
 
 
 def _differences(form: classes.Form, schema: Schema) -> dict[str, Part]:

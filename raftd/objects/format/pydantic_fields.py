@@ -2,7 +2,7 @@
 
 import copy
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -10,23 +10,60 @@ from typing import Any
 from raftd.objects.format.schemas import Part
 
 
+def config_of(kind: Any) -> Any:
+    """Return the configuration of a class; None if it takes that of the class around it."""
+    return getattr(kind, "model_config", getattr(kind, "__pydantic_config__", None))
+
+
+def completed_fields(kind: Any) -> Any:
+    """Return the fields with the options of annotations that name a class defined later."""
+    with suppress(Exception):  # It is still not fully defined.
+        len(kind.__pydantic_core_schema__)  # This ends a deferred build.
+    return getattr(kind, "__pydantic_fields__", None) or kind.model_fields
+
+
 def validates_default(kind: Any, field: Any) -> bool:
     if field is None or field.validate_default is not None:
         return bool(field and field.validate_default)
-    config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
-    return bool(config.get("validate_default"))
+    return bool((config_of(kind) or {}).get("validate_default"))
 
 
-def converted_default(kind: Any, name: str, field: Any, default: Any) -> Any:
-    """Return a default that pydantic validates as a new instance has it."""
-    with suppress(Exception):  # The model is frozen, or its validators need other fields.
-        blank = kind.model_construct()
-        kind.__pydantic_validator__.validate_assignment(blank, name, copy.deepcopy(default))
-        return getattr(blank, name)
+def converted_default(
+    kind: Any, name: str, field: Any, default: Any, earlier: dict[str, Any]
+) -> Any:
+    """Return a default that pydantic validates as a new instance has it.
+
+    Args:
+        earlier: The defaults of the fields before it, which its validators may use.
+    """
+    with suppress(Exception):  # Its validators need a field without a default.
+        given = copy.deepcopy(earlier | {name: default})
+        return _validator_of_field(kind, name, list(earlier)).validate_python(given)[0][name]
     with suppress(Exception):
         adapter = sys.modules["pydantic"].TypeAdapter(field.rebuild_annotation())
         return adapter.validate_python(copy.deepcopy(default))
     return default
+
+
+def _validator_of_field(kind: Any, name: str, earlier: list[str]) -> Any:
+    """Return a validator of a dict, which treats one item as the class treats that field."""
+    core, whole = sys.modules["pydantic_core"], kind.__pydantic_core_schema__
+    make, shared = core.core_schema, whole.get("definitions", [])
+    node = own = next(
+        each for top in (whole, *shared) for each in _layers(top) if each.get("cls") is kind
+    )
+    if not own.get("root_model"):
+        fields = next(each["fields"] for each in _layers(own["schema"]) if "fields" in each)
+        node = (fields if type(fields) is dict else {each["name"]: each for each in fields})[name]
+    items = dict.fromkeys(earlier, make.any_schema()) | {name: node["schema"]}
+    schema = make.model_fields_schema({key: make.model_field(each) for key, each in items.items()})
+    return core.SchemaValidator(make.definitions_schema(schema, shared), own.get("config"))
+
+
+def _layers(node: Any) -> Iterator[Any]:
+    while node:
+        yield node
+        node = node.get("schema")
 
 
 def keywords(kind: type, own: str, field: Any) -> list[str]:
@@ -125,9 +162,13 @@ def redirect_defaults(
     default: Callable[[type, str], Any],
 ) -> None:
     """Give a class of pydantic `Validators`, if it builds one of ``kinds``."""
-    if type(holder.__pydantic_validator__) is not Validators:
+    if not is_redirected(holder):
         # One that is not fully defined builds nothing.
         with suppress(sys.modules["pydantic"].PydanticUserError):
             validators = Validators(holder, differing, default)
             if kinds & validators._configs.keys():
                 holder.__pydantic_validator__ = validators
+
+
+def is_redirected(holder: Any) -> bool:
+    return type(holder.__pydantic_validator__) is Validators

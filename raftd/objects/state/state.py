@@ -58,6 +58,7 @@ class State:
         # The recorded schemas by name; replaced, never changed in place.
         # An object that a method makes has those by which the method writes its rows.
         self.schemas: dict[str, Schema] = dict(applying.schemas)
+        self.redirected: list[type] = []  # See `defaults.follow`.
         self.mangled: dict[str, Schema] = {}  # Those of its objects, as this program has them.
         # Stored attributes whose value the program may have changed in place.
         self.handed_out: set[Attribute] = set()

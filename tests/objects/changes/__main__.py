@@ -9,7 +9,7 @@ import shlex
 import sys
 import traceback
 
-from tests.objects.changes import caches, reach
+from tests.objects.changes import caches, pydantic_defaults, reach
 from tests.objects.changes.cluster import CLUSTER_VERSION, Wrong
 from tests.objects.changes.run import Run, combinations
 
@@ -31,7 +31,11 @@ def _trials(options):
         named = [each for each in named if not _needs_version_4(each[1])]
     named = [each for each in named if all(text in each[0] for text in options.only)]
     if not options.no_matrix:
-        for name, function, arguments in (*reach.trials(), *caches.trials()):
+        for name, function, arguments in (
+            *reach.trials(),
+            *caches.trials(),
+            *pydantic_defaults.trials(),
+        ):
             if all(text in name for text in options.only):
                 yield name, options.first, function, arguments
         for name, case, place in named:
