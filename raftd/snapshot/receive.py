@@ -302,6 +302,8 @@ class SnapshotSession(Session):
 
     def frame(self, frame: PeerFrame) -> bool:
         """Queue a frame, and pause reading until it is handled. False: no frame was expected."""
+        if frame.echo:
+            return True
         if not self._discarding:
             self._frames.put_nowait(frame)
             self.wire.pause()

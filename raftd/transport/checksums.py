@@ -8,6 +8,9 @@ After a damaged frame the receiver cannot trust any boundary. It names the frame
 random marker, and skips all bytes up to that marker. The sender writes the marker, and then the
 frames from that offset on again, so their order is kept. Raft repeats its own messages. Later
 offsets count from the marker's end, because the damage may have dropped or added bytes.
+
+A frame that has lost bytes swallows later ones, and so looks like a slow one. To tell them apart,
+the receiver has the sender echo random bytes, which cannot arrive before the end of a whole frame.
 """
 
 import os
@@ -87,6 +90,12 @@ class SealedDecoder:
         self._position = position
         self._on_damage = on_damage
         self._skipped = b""  # The last skipped bytes, which may begin the marker.
+        self._echo = b""  # Only for the present partial frame.
+
+    def expect_echo(self) -> bytes:
+        """Return random bytes that prove the partial frame damaged if they arrive inside it."""
+        self._echo = self._echo or os.urandom(_MARKER_BYTES)
+        return self._echo
 
     def feed(self, data: bytes) -> list[bytes]:
         """Consume bytes, and return the frames that they complete, up to a damaged one."""
@@ -104,6 +113,10 @@ class SealedDecoder:
             frames = decoder.feed(data)
         except FrameError:
             return self._cut([], len(data))
+        if frames:
+            self._echo = b""
+        elif self._echo and self._echo in data:  # If two reads split it, the next one is found.
+            return self._cut([], len(data))
         for frame in frames:
             if not is_intact(frame):
                 return self._cut(frames[: frames.index(frame)], len(data))
@@ -119,7 +132,7 @@ class SealedDecoder:
         """Give up all after ``intact``, the first frames since the last ``fed`` bytes came."""
         began = self._position - fed - self.pending_bytes
         self._frames, self.pending_bytes = FrameDecoder(self.bytes_max), 0
-        self.marker, self._skipped = os.urandom(_MARKER_BYTES), b""
+        self.marker, self._skipped, self._echo = os.urandom(_MARKER_BYTES), b"", b""
         self._on_damage(began + sum(HEADER_BYTES + len(frame) for frame in intact), self.marker)
         return intact
 

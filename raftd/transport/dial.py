@@ -230,12 +230,20 @@ class Dialer(asyncio.Protocol):
                     self.flow.take_receipt(parsed.received)
                 elif parsed.HasField("damaged"):
                     self.on_damaged(parsed.damaged.offset, parsed.damaged.marker)
+                elif parsed.echo:
+                    self._echo(parsed.echo)
                 elif self._on_frame is not None:
                     self._on_frame(parsed)
         except RemoteError as error:
             if not self.accepted.done():
                 self.accepted.set_exception(error)
             self.abort()
+
+    def _echo(self, data: bytes) -> None:
+        """Repeat the peer's random bytes, unless the send buffer is full; it will ask again."""
+        if self._writable.is_set():
+            with contextlib.suppress(ConnectionError):
+                self.write(PeerFrame(echo=data))
 
     def _read_reply(self, frame: bytes) -> HelloReply:
         """Parse the reply to the hello, and use checksums from here on if it has one."""

@@ -113,7 +113,7 @@ class Connection(asyncio.Protocol):
         # `_received` when progress was last seen, and the sweeps since.
         self._progress_mark = self._stalled_sweeps = 0
         self._receipt_due = 0.0
-        self._takes_receipts = self._paused = False
+        self._takes_receipts = self._echoes = self._paused = False
         self._admission: Admission | None = None
         self.handshake: asyncio.Task[None] | None = None
         self.peer = "?"
@@ -225,6 +225,12 @@ class Connection(asyncio.Protocol):
         self._marker_sweeps = self._marker_sweeps + 1 if waits else 0
         return self._marker_sweeps > _MARKER_SWEEPS
 
+    def ask_for_echo(self) -> None:
+        """Find out whether a partial frame is slow or has lost bytes. Call it once a sweep."""
+        decoder = self._decoder
+        if self._echoes and isinstance(decoder, SealedDecoder) and self.held and not self._paused:
+            self.send(PeerFrame(echo=decoder.expect_echo()))
+
     def _damaged(self, offset: int, marker: bytes) -> None:
         self._marker_sweeps = 0
         self._inbound.count_damaged(self.peer)
@@ -269,6 +275,7 @@ class Connection(asyncio.Protocol):
         self.peer = f"node {hello.node_id}"
         self.node_id = hello.node_id
         self._takes_receipts = reply.protocol >= _RECEIPTS_PROTOCOL
+        self._echoes = hello.kind in (Hello.RAFT, Hello.SNAPSHOT)  # Others have only small frames.
         inbound.accept(self)
         self._session = inbound.receiver.session(hello, self)
 
@@ -523,6 +530,8 @@ class Inbound:
                 connection.close("timeout", "a frame was begun and has stalled")
             elif connection.lacks_marker():
                 connection.abort()
+            else:
+                connection.ask_for_echo()
 
     def close(self) -> None:
         """Listen no more and close all connections."""

@@ -109,7 +109,7 @@ class HelloReply(_message.Message):
     def __init__(self, ok: _Optional[bool] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., protocol: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., node_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., state_machine: _Optional[str] = ..., addrs: _Optional[_Mapping[int, str]] = ..., config: _Optional[_Union[_eraftpb_pb2.ConfState, _Mapping]] = ..., data_made_ms: _Optional[int] = ..., client_url: _Optional[str] = ..., client_urls: _Optional[_Mapping[int, str]] = ..., timeline: _Optional[bytes] = ..., timeline_state: _Optional[bytes] = ..., serving: _Optional[bool] = ..., data_known_ms: _Optional[int] = ...) -> None: ...
 
 class PeerFrame(_message.Message):
-    __slots__ = ("messages", "forward", "refused", "relay", "relay_reply", "announce", "condition", "support", "log_report", "lease_promise", "offer", "resume", "chunk", "done", "received", "damaged")
+    __slots__ = ("messages", "forward", "refused", "relay", "relay_reply", "announce", "condition", "support", "log_report", "lease_promise", "offer", "resume", "chunk", "done", "received", "damaged", "echo")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     FORWARD_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
@@ -126,6 +126,7 @@ class PeerFrame(_message.Message):
     DONE_FIELD_NUMBER: _ClassVar[int]
     RECEIVED_FIELD_NUMBER: _ClassVar[int]
     DAMAGED_FIELD_NUMBER: _ClassVar[int]
+    ECHO_FIELD_NUMBER: _ClassVar[int]
     messages: _containers.RepeatedCompositeFieldContainer[_eraftpb_pb2.Message]
     forward: Forward
     refused: ForwardRefused
@@ -142,7 +143,8 @@ class PeerFrame(_message.Message):
     done: SnapshotDone
     received: int
     damaged: Damaged
-    def __init__(self, messages: _Optional[_Iterable[_Union[_eraftpb_pb2.Message, _Mapping]]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., refused: _Optional[_Union[ForwardRefused, _Mapping]] = ..., relay: _Optional[_Union[Relay, _Mapping]] = ..., relay_reply: _Optional[_Union[RelayReply, _Mapping]] = ..., announce: _Optional[_Union[Announce, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., support: _Optional[_Union[Support, _Mapping]] = ..., log_report: _Optional[_Union[LogReport, _Mapping]] = ..., lease_promise: _Optional[_Union[LeasePromise, _Mapping]] = ..., offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., resume: _Optional[_Union[SnapshotResume, _Mapping]] = ..., chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., done: _Optional[_Union[SnapshotDone, _Mapping]] = ..., received: _Optional[int] = ..., damaged: _Optional[_Union[Damaged, _Mapping]] = ...) -> None: ...
+    echo: bytes
+    def __init__(self, messages: _Optional[_Iterable[_Union[_eraftpb_pb2.Message, _Mapping]]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., refused: _Optional[_Union[ForwardRefused, _Mapping]] = ..., relay: _Optional[_Union[Relay, _Mapping]] = ..., relay_reply: _Optional[_Union[RelayReply, _Mapping]] = ..., announce: _Optional[_Union[Announce, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., support: _Optional[_Union[Support, _Mapping]] = ..., log_report: _Optional[_Union[LogReport, _Mapping]] = ..., lease_promise: _Optional[_Union[LeasePromise, _Mapping]] = ..., offer: _Optional[_Union[SnapshotOffer, _Mapping]] = ..., resume: _Optional[_Union[SnapshotResume, _Mapping]] = ..., chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., done: _Optional[_Union[SnapshotDone, _Mapping]] = ..., received: _Optional[int] = ..., damaged: _Optional[_Union[Damaged, _Mapping]] = ..., echo: _Optional[bytes] = ...) -> None: ...
 
 class Damaged(_message.Message):
     __slots__ = ("offset", "marker")

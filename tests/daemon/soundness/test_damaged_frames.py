@@ -1,7 +1,10 @@
 """Bits that the network changes between members reach no member's data."""
 
+from functools import partial
+
 import pytest
 
+from raftwire import AdminError
 from tests.daemon.soundness.incident import logged
 from tests.harness.ctl import on, raftctl
 from tests.harness.processes import DEADLINE, wait_for
@@ -53,6 +56,44 @@ def test_dropped_or_added_bytes_neither_repeat_nor_lose_a_later_write(size):
         assert damaged(cluster[link[1]]) == 2
 
 
+SHORTENS_A_FRAME = """
+from raftd.transport.checksums import SealedDecoder
+
+def feed(self, data, feed=SealedDecoder.feed, left=[800_000]):
+    if left[0] and b"z" * 100 in data:
+        shorter = data.replace(b"z", b"", left[0])
+        left[0] -= len(data) - len(shorter)
+        data = shorter
+    return feed(self, data)
+
+SealedDecoder.feed = feed
+"""
+
+
+@pytest.mark.long
+def test_a_frame_that_has_lost_many_bytes_does_not_pass_for_a_slow_one():
+    """Heartbeats would take minutes to fill it. The forward is hit first, then both appends."""
+    with ProxiedCluster(3, *OPTIONS) as cluster:
+        for node in cluster.nodes.values():
+            node.customize(SHORTENS_A_FRAME)
+        cluster.start()
+        with cluster[cluster.follower()].client(DEADLINE) as client:
+            client.kv.put("large", "z" * 900_000, idempotency_key="once")
+            assert client.kv.get("large").value == b"z" * 900_000
+        wait_for("all to count it", lambda: all(map(damaged, cluster.nodes.values())))
+
+
+def is_put(client, key, value, idempotency_key):
+    """Try a write briefly: a forward that is lost with its connection waits for its timeout."""
+    try:
+        client.kv.put(key, value, idempotency_key=idempotency_key, timeout=2)
+    except AdminError as error:
+        if not error.retryable:
+            raise
+        return False
+    return True
+
+
 @pytest.mark.long
 def test_writes_and_a_snapshot_pass_noisy_links_unchanged():
     with ProxiedCluster(3, *OPTIONS) as cluster:
@@ -64,7 +105,7 @@ def test_writes_and_a_snapshot_pass_noisy_links_unchanged():
         for node in cluster.running():
             with node.client(DEADLINE) as client:
                 for key, value in expected.items():
-                    client.kv.put(key, value, idempotency_key=f"{node.id} {key}")
+                    wait_for("a write", partial(is_put, client, key, value, f"{node.id} {key}"))
         for node in cluster.running():
             raftctl("compact", "--keep", 1, "--yes", node=node)
         late.start()

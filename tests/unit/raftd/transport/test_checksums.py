@@ -43,6 +43,18 @@ def test_every_flipped_bit_is_found_and_all_frames_arrive_once_and_in_order(step
         assert not damage
 
 
+@pytest.mark.parametrize("lost", [0, 1, 20, 500])
+def test_an_echo_tells_a_shortened_frame_from_a_slow_one(lost):
+    damage, frame = [], seal_frame(b"x" * 1000)
+    decoder = SealedDecoder(PEER_FRAME_BYTES_MAX, BEFORE, lambda *found: damage.append(found))
+    decoder.feed(frame[:100])
+    echo = seal_frame(decoder.expect_echo() + b"end")
+    assert decoder.expect_echo() in echo  # A round trip may take longer than a sweep.
+    received = [*map(decoder.feed, (frame[100 + lost :], echo[:-1], echo[-1:]))]
+    assert [offset for offset, _ in damage] == ([BEFORE] if lost else [])
+    assert sum(map(len, received)) == (0 if lost else 2)
+
+
 def test_offsets_stay_right_after_earlier_damage():
     damage = []
     decoder = SealedDecoder(PEER_FRAME_BYTES_MAX, BEFORE, lambda *found: damage.append(found))
