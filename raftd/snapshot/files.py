@@ -259,14 +259,16 @@ class SnapshotStore:
         self.on_damaged: Callable[[SnapshotFile, str], None] = lambda file, reason: None
         """Called for each file that `remove_damaged` deletes."""
         self.on_undeletable: Callable[[OSError], None] = lambda error: None
-        """Called for each file that `prune` must leave for its next run."""
+        """Called for each file that is of no more use, but cannot be deleted."""
+        self._discarded: set[Path] = set()  # Files that `discard` has had to leave.
         # Unreadable files. They are left in place for the operator.
         self.damaged: list[Path] = []
         # Ids of partial downloads.
         self._parts: set[str] = set()
         for path in sorted(self.directory.iterdir()):
             if path.suffix == ".tmp" or (path.suffix == PART and not _ID.fullmatch(path.stem)):
-                path.unlink()
+                with contextlib.suppress(OSError):  # It only takes space.
+                    path.unlink()
             elif path.suffix == PART:
                 self._parts.add(path.stem)
             elif path.suffix == SUFFIX:
@@ -305,12 +307,27 @@ class SnapshotStore:
         remove_file(file.path)
         self._files.pop(file.id, None)
 
+    def remove_all_but(self, kept: SnapshotFile) -> None:
+        """Delete the other snapshots durably, or raise OSError. A restart would find them again."""
+        for path in sorted({*self._discarded, *(file.path for file in self.list())} - {kept.path}):
+            remove_file(path)
+        sync_dir(self.directory)
+
+    def discard(self, file: SnapshotFile) -> None:
+        """Stop using a snapshot that cannot be read back, and delete it if possible."""
+        self._files.pop(file.id, None)
+        try:
+            remove_file(file.path)
+        except OSError as error:
+            self._discarded.add(file.path)
+            self.on_undeletable(error)
+
     def remove_damaged(
         self, file: SnapshotFile, reason: str = "it does not match its SHA-256"
     ) -> None:
         """Report and delete a damaged snapshot, so that the next attempt creates a new one."""
         self.on_damaged(file, reason)
-        self.remove(file)
+        self.discard(file)
 
     async def remove_if_damaged(
         self, file: SnapshotFile, in_thread: Callable[[Callable[[], bool]], Awaitable[bool]]
@@ -340,7 +357,7 @@ class SnapshotStore:
         """Delete a snapshot if a new file may cure the error; return whether it may."""
         if error.errno not in (errno.ENOENT, errno.EACCES, errno.EPERM, errno.EIO):
             return False
-        self.remove(file)
+        self.discard(file)
         return True
 
     def read_chunk(self, file: SnapshotFile, stream: BinaryIO, size: int) -> bytes:
@@ -425,7 +442,10 @@ class SnapshotStore:
         """
         for snapshot_id in list(self._parts):
             if int(snapshot_id.partition("-")[0]) <= applied:
-                self.drop(snapshot_id)
+                try:
+                    self.drop(snapshot_id)
+                except OSError as error:
+                    self.on_undeletable(error)
 
 
 def load(path: Path) -> SnapshotFile:

@@ -239,7 +239,7 @@ class Receiver:
                 staged = Stager(kv, stream, self._store.identity, self._applier.epoch)
                 await self._threads.in_steps(staged.step, stream, kv.sync)
         except SnapshotDamaged:
-            self._files.remove(file)  # Or every later offer would find this copy and fail again.
+            self._files.discard(file)  # Or every later offer would find this copy and fail again.
             raise
         except (OSError, SnapshotRefused):  # A damaged header can look like a foreign one.
             await self._files.remove_if_damaged(file, self._threads.run)

@@ -172,7 +172,7 @@ class Repair:
         for _ in range(_ATTEMPTS):
             file = await self._maker.fresh()
             await self._files.remove_if_damaged(file, self._threads.run)
-            if file.path.exists():
+            if self._files.find(file.id):
                 return file
         raise OSError(errno.EIO, "its snapshots cannot be read back as they were written")
 
@@ -336,10 +336,7 @@ class Repair:
             return "the repair has been given up"
         # No file of the former state may outlive it: it could be sent to another member.
         self._maker.abandon()
-        for other in self._files.list():
-            if other.id != file.id:
-                self._files.remove(other)
-        sync_dir(self._files.directory)
+        self._files.remove_all_but(file)
         hit("repair.switch")
         copy.repair(node, self._replica)
         hit("repair.switched")

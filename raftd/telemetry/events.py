@@ -78,7 +78,7 @@ _BY_KIND: Final = {
         "snapshot made": "A snapshot of the applied state was written.",
         "snapshot sent": "A member has received and installed a snapshot.",
         "snapshot not made": "Its file could not be written; the state is not affected.",
-        "old snapshot not deleted": "A file beyond `--snapshot-keep` could not be deleted.",
+        "old snapshot not deleted": "A surplus, partial or damaged file could not be deleted.",
         "snapshot not sent": "A transfer failed and will be retried.",
         "snapshot not installed": "A leader's snapshot was refused; it tries again.",
         "snapshot damaged": "A file has changed since it was written; it is not sent.",

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.daemon.soundness.incident import Incident, logged, value_in
+from tests.daemon.soundness.incident import Incident, logged, saved, value_in
 from tests.harness import faulty
 from tests.harness.ctl import on, raftctl
 
@@ -156,3 +156,48 @@ def test_a_backup_from_a_file_that_cannot_be_opened_advises_a_repetition(short_d
         cluster.start()
         cluster.put("balance")
         assert "repeat the command" in on(node, "snapshot", "save", str(short_dir / "backup")).err
+
+
+IMMUTABLE = """
+import errno, pathlib
+
+def unlink(path, missing_ok=False, unlink=pathlib.Path.unlink):
+    if path.exists() and path.stat().st_mtime == 0:
+        raise OSError(errno.EPERM, "immutable", str(path))
+    unlink(path, missing_ok)
+
+pathlib.Path.unlink = unlink
+"""
+
+
+@pytest.mark.parametrize("fault", [BAD_SECTORS, DENIES_ACCESS], ids=["bad sector", "no access"])
+def test_files_that_can_be_neither_read_nor_deleted_are_left_aside(fault):
+    with Incident(suspects=()) as cluster:
+        for node_id in (1, 3):
+            cluster[node_id].customize(fault + IMMUTABLE)
+        cluster.start()
+        cluster.lead(1)
+        cluster[3].kill()
+        cluster.go_on_without_the_log(1, 2)
+        damage_snapshot(cluster[1], make_unreadable)
+        for name in ("2-1-0123456789abcdef.part", "making-2-1.tmp"):
+            (path := cluster[3].data_dir / "snapshots" / name).touch()
+            make_unreadable(path)
+        cluster.start(3)
+        cluster.check_sound(k1="right")
+        assert logged(cluster[1], "old snapshot not deleted")
+
+
+def test_a_repair_neither_saves_such_a_file_nor_leaves_it_behind():
+    with Incident() as cluster:
+        node = cluster[3]
+        node.customize(DENIES_ACCESS + IMMUTABLE)
+        cluster.start()
+        cluster.outvote(3)
+        damage_snapshot(node, make_unreadable)
+        (path,) = (node.data_dir / "snapshots").iterdir()
+        assert path.name in on(node, "repair", "--yes").err
+        assert all(file.stat().st_mtime for file in saved(node))
+        path.touch()
+        raftctl("repair", "--yes", node=node)
+        assert not path.exists()
