@@ -7,6 +7,7 @@ The node that took a proposal answers its client when it applies the entry itsel
 
 from collections import deque
 from collections.abc import Callable, Container, Sequence
+from functools import partial
 from itertools import groupby
 from operator import attrgetter
 from struct import Struct
@@ -30,7 +31,15 @@ from raftd.consensus.pending import (
 from raftd.consensus.validate import Reason, valid_forward
 from raftd.state_machine.applier import Applied
 from raftd.telemetry.timing import Durations
-from raftwire.envelope import CONTROL, NAMED, PROPOSAL, machine_name, pack_named, pack_origin
+from raftwire.envelope import (
+    CONTROL,
+    NAMED,
+    PROPOSAL,
+    machine_name,
+    pack_named,
+    pack_origin,
+    unpack_origin,
+)
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.limits import ENTRIES_PER_FRAME_MAX, MIB
 from raftwire.peer import ControlCommand, PeerFrame
@@ -509,6 +518,25 @@ class Proposals(AdmittedRequests):
         words = "this node caught up by a snapshot, which does not name the proposals it holds"
         error = AdminError(Code.LEADERSHIP_LOST_UNKNOWN, words)
         self._fail(self.waiting.of_earlier_terms(term + 1), error)
+
+    def reconnected(self, peer_id: int) -> None:
+        """Give the forwards that a former connection may have lost one more election timeout."""
+        if peer_id == self._raft.leader_id and (doubtful := list(self.waiting.pending)):
+            at = self._loop.time() + self._context.election_timeout
+            self._loop.call_at(at, partial(self._fail_repeatable, doubtful, self._raft.term))
+
+    def _fail_repeatable(self, sequences: list[int], term: int) -> None:
+        """Fail those with an idempotency key, so that their clients repeat them in time.
+
+        This node does not resend them: the refusal of a copy would be taken for "not applied".
+        """
+        pending, lost = self.waiting.pending, list[Proposal]()
+        for proposal in filter(None, map(pending.get, sequences)):
+            if proposal.term == term and (origin := unpack_origin(proposal.context)) and origin.key:
+                lost.append(pending.pop(proposal.sequence))
+        words = "the connection to the leader broke, and the proposal may have been lost with it"
+        hint = "retry with its idempotency key"
+        self._fail(lost, AdminError(Code.LEADERSHIP_LOST_UNKNOWN, words, hint=hint))
 
     def expire(self, now: float) -> None:
         """Fail the proposals that have timed out."""

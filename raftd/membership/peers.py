@@ -354,6 +354,7 @@ class Peers:
                 self._log.info("all first members have answered")
                 self._record_data_times()
         self._send_reports()
+        self.node.proposals.reconnected(peer_id)
         self.node.links_changed()
 
     def _store_client_urls(self) -> None:

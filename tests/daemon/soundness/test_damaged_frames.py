@@ -1,13 +1,12 @@
 """Bits that the network changes between members reach no member's data."""
 
-from functools import partial
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftwire import AdminError
 from tests.daemon.soundness.incident import logged
 from tests.harness.ctl import on, raftctl
-from tests.harness.processes import DEADLINE, wait_for
+from tests.harness.processes import DEADLINE, Cluster, wait_for
 from tests.harness.proxied import ProxiedCluster
 from tests.torture.proxy import NOISY, all_links
 
@@ -83,15 +82,28 @@ def test_a_frame_that_has_lost_many_bytes_does_not_pass_for_a_slow_one():
         wait_for("all to count it", lambda: all(map(damaged, cluster.nodes.values())))
 
 
-def is_put(client, key, value, idempotency_key):
-    """Try a write briefly: a forward that is lost with its connection waits for its timeout."""
-    try:
-        client.kv.put(key, value, idempotency_key=idempotency_key, timeout=2)
-    except AdminError as error:
-        if not error.retryable:
-            raise
-        return False
-    return True
+LOSES_A_CONNECTION = """
+from raftd.transport.inbound import Connection
+
+def data_received(self, data, receive=Connection.data_received, left=[b"unlucky"]):
+    if left and left[0] in data:
+        left.clear()
+        return self.abort()
+    receive(self, data)
+
+Connection.data_received = data_received
+"""
+
+
+def test_a_keyed_write_that_is_lost_with_its_connection_is_repeated():
+    with Cluster(3, "--state-machine", "kv", "--election-timeout", "1s") as cluster:
+        for node in cluster.nodes.values():
+            node.customize(LOSES_A_CONNECTION)
+        cluster.start()
+        follower = cluster[cluster.follower()]
+        with ThreadPoolExecutor() as pool, follower.client(10 * DEADLINE) as client:
+            pool.submit(client.kv.put, "unlucky", "", idempotency_key="once").result(DEADLINE)
+            assert client.kv.get("unlucky").version == 1
 
 
 @pytest.mark.long
@@ -105,7 +117,7 @@ def test_writes_and_a_snapshot_pass_noisy_links_unchanged():
         for node in cluster.running():
             with node.client(DEADLINE) as client:
                 for key, value in expected.items():
-                    wait_for("a write", partial(is_put, client, key, value, f"{node.id} {key}"))
+                    client.kv.put(key, value, idempotency_key=f"{node.id} {key}")
         for node in cluster.running():
             raftctl("compact", "--keep", 1, "--yes", node=node)
         late.start()
