@@ -522,7 +522,7 @@ class Proposals(AdmittedRequests):
     def reconnected(self, peer_id: int) -> None:
         """Give the forwards that a former connection may have lost one more election timeout."""
         if peer_id == self._raft.leader_id and (doubtful := list(self.waiting.pending)):
-            at = self._loop.time() + self._context.election_timeout
+            at = self._loop.time() + self._config.election_timeout
             self._loop.call_at(at, partial(self._fail_repeatable, doubtful, self._raft.term))
 
     def _fail_repeatable(self, sequences: list[int], term: int) -> None:
