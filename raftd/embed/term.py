@@ -107,7 +107,9 @@ class Term(int):
             return owned[-1]
         wrapper = _wrapper(caller)
         wrapped = [each for each in blocks if wrapper is not None and each.wrapper is wrapper]
-        if found := [each for each in wrapped or blocks if each.task is task] or wrapped:
+        # Any job may take the term as its argument, so that says less than the task does.
+        candidates = blocks if wrapper is self else wrapped or blocks
+        if found := [each for each in candidates if each.task is task] or wrapped:
             return found[-1]
         raise RuntimeError(
             f"term {self:d} was not entered here: leave it in the task that has entered it, or"

@@ -192,3 +192,25 @@ def test_tasks_share_the_wrapper_of_a_term(start):
         assert other.cancelled()
 
     asyncio.run(main())
+
+
+def test_a_function_that_takes_the_term_leaves_the_block_of_its_task(start):
+    term = next(start().node(1).leadership())
+
+    async def other_job(term):
+        await term.__aenter__()
+        await asyncio.Future()
+
+    async def leave(term):
+        await term.__aexit__(None, None, None)
+
+    async def main():
+        await term.__aenter__()
+        other = asyncio.create_task(other_job(term))
+        await asyncio.sleep(0)
+        await leave(term)
+        term.end()
+        await asyncio.wait({other})
+        assert other.cancelled()
+
+    asyncio.run(main())
