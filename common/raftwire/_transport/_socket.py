@@ -10,7 +10,7 @@ from errno import EACCES, EAGAIN, ECONNREFUSED, ENOENT, EPERM, errorcode
 from functools import partial
 from math import inf
 from time import monotonic
-from types import BuiltinMethodType, FrameType
+from types import BuiltinMethodType, FrameType, FunctionType, MethodType
 from typing import Any, Final
 
 from raftwire.credentials import credentials_of, trusted_owner
@@ -58,6 +58,9 @@ def _has_signal_handler(frames: list[FrameType]) -> bool:
     """Return whether one of the frames runs a handler that is installed."""
     for handler in filter(callable, map(signal.getsignal, signal.valid_signals())):
         function = handler.func if isinstance(handler, partial) else handler
+        # The code of a decorator may also be that of the socket's wrapper.
+        while isinstance(function, FunctionType | MethodType) and hasattr(function, "__wrapped__"):
+            function = function.__wrapped__
         code = getattr(function, "__code__", getattr(type(function).__call__, "__code__", None))
         if any(frame.f_code is code for frame in frames):
             return True

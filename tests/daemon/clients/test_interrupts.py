@@ -675,3 +675,24 @@ for handler in (alarm, functools.partial(alarm), Alarm(), Alarm().__call__):
 
 def test_an_alarm_may_coincide_with_the_timeout_of_a_wrapped_socket(single):
     subprocess.run([sys.executable, "-c", ALARM_IN_WRAPPER, single], check=True, timeout=DEADLINE)
+
+
+SHARED_DECORATOR = """
+import functools, signal, socket, sys, raftwire
+
+def traced(function):
+    return functools.wraps(function)(lambda *args: function(*args))
+
+client = raftwire.Client(sys.argv[1], timeout=60)
+signal.signal(signal.SIGTERM, traced(lambda *_: None))
+socket.socket.recv = traced(socket.socket.recv)
+raftwire._transport._connection.BLOCK_MAX_S = 0.01
+try:
+    sys.exit(next(client.kv.watch("idle", timeout=0.1)))
+except raftwire.AdminError:
+    pass
+"""
+
+
+def test_a_socket_and_a_signal_handler_may_share_a_decorator(single):
+    subprocess.run([sys.executable, "-c", SHARED_DECORATOR, single], check=True, timeout=DEADLINE)
