@@ -23,6 +23,7 @@ from raftwire._transport._attempts import (
     Failover,
     StreamAttempts,
     abandoned,
+    checked_timeout,
     timed_out,
 )
 from raftwire._transport._base import BaseClient
@@ -198,7 +199,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
     async def _call(self, call: Call[T], waits: Waits, timeout: float | None) -> T:
         if timeout is None:
             timeout = self.timeout if call.timeout is None else call.timeout
-        timeout = max(timeout, 0.0)
+        timeout = checked_timeout(timeout)
         now, scope = monotonic(), scope_of(call)
         deadline, patience = now + timeout, waits.patience(timeout)
         attempts: Attempts | None = None
@@ -433,6 +434,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
 
         See ``raftwire.Client.propose_many``.
         """
+        timeout = checked_timeout(self.timeout if timeout is None else timeout)
         waits = self._pool().waits
 
         async def propose(position: int, data: bytes, key: str) -> Proposed:

@@ -11,7 +11,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar
 
 from raftwire._calls import Step
 from raftwire._old_names import module_getattr
-from raftwire._transport._attempts import GRACE_S, POLL_STEP_S, Attempts, StreamAttempts, timed_out
+from raftwire._transport._attempts import (
+    GRACE_S,
+    POLL_STEP_S,
+    Attempts,
+    StreamAttempts,
+    checked_timeout,
+    timed_out,
+)
 from raftwire._transport._base import BaseClient
 from raftwire._transport._connection import Connection
 from raftwire._transport._route import Scope, scope_of
@@ -207,7 +214,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
     def _call(self, call: Call[T], waits: Waits, timeout: float | None) -> T:
         if timeout is None:
             timeout = self.timeout if call.timeout is None else call.timeout
-        timeout = max(timeout, 0.0)
+        timeout = checked_timeout(timeout)
         deadline, scope = monotonic() + timeout, scope_of(call)
         attempts: Attempts | None = None
         while True:
@@ -539,7 +546,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         from raftwire._transport._pipeline import Pipeline
 
         seconds = self.timeout if timeout is None else timeout
-        pipeline = Pipeline(self, self._waits, max(seconds, 0.0))
+        pipeline = Pipeline(self, self._waits, checked_timeout(seconds))
         yield from pipeline.run(items, inflight, wait, state_machine)
 
 

@@ -33,7 +33,7 @@ from raftd.telemetry.offload import Offload
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
 from raftwire import AsyncClient, AsyncKv, AsyncLease, AsyncLock, InProcess, admin as requests
-from raftwire._transport._attempts import Attempts
+from raftwire._transport._attempts import Attempts, checked_timeout
 from raftwire.envelope import one_key
 from raftwire.errors import AdminError, Code
 from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
@@ -106,7 +106,7 @@ class Node:
         name = self._machines.default.name
         self._config = config_of(id, peers, data_dir, name, join, admin_socket, options)
         self._has_socket = admin_socket is not None
-        self._directory_timeout = directory_timeout
+        self._directory_timeout = _seconds(directory_timeout)
         self._log = new_log(node=id)
         self._leadership = Leadership(self._access, self._log)
         self._endpoint = InProcess(f"node {id}", self._connect)
@@ -365,8 +365,6 @@ class Node:
         """
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
-        if math.isnan(timeout):
-            raise ValueError("a timeout is a number of seconds, not nan")
         key = one_key(key, idempotency_key)
 
         def attempt(seconds: float) -> Awaitable[bytes | None]:
@@ -385,7 +383,7 @@ class Node:
         A full disk and overload are reported at once: the program has no other node to go to, and
         may want to shed its load.
         """
-        clock = asyncio.get_running_loop().time
+        clock, timeout = asyncio.get_running_loop().time, _seconds(timeout)
         attempts = Attempts(like, clock() + min(timeout, REQUEST_TIMEOUT_MS_MAX / 1000), sockets=1)
         while True:
             try:
@@ -470,7 +468,7 @@ class Node:
             TimeoutError: It was not true within ``timeout`` seconds.
             raftd.AdminError: The node was closed.
         """
-        return await self._access.wait_for(condition, timeout)
+        return await self._access.wait_for(condition, timeout and _seconds(timeout))
 
     async def ready(self, *, timeout: float | None = None) -> None:
         """Return when the cluster has a leader and this node's state is up to date.
@@ -484,7 +482,7 @@ class Node:
             raftd.AdminError: It will never be ready, for example because this node was removed.
         """
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + (math.inf if timeout is None else timeout)
+        deadline = loop.time() + (math.inf if timeout is None else _seconds(timeout))
         attempt_seconds = self._config.election_timeout
         while True:
             self._running()
@@ -549,6 +547,11 @@ class Node:
     def leads_in(self, term: int) -> bool:
         """Return whether this node still leads in ``term``."""
         return 0 < term == self._leadership.term
+
+
+def _seconds(timeout: float) -> float:
+    """Check a timeout as a client does, but with the ValueError of a node's other arguments."""
+    return checked_timeout(timeout, ValueError)
 
 
 def _explained(error: LockedError) -> LockedError:

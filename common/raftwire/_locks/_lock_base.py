@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from math import inf, isnan
+from math import inf
 from os import getpid
 from typing import Final, Generic, TypeGuard, TypeVar
 from weakref import WeakSet
@@ -19,7 +19,7 @@ from raftwire._locks import _clock
 from raftwire._locks._claim import Claim
 from raftwire._locks._keeper import BaseKeeper
 from raftwire._locks._lease import RENEWALS, checked_ttl
-from raftwire._transport._attempts import POLL_STEP_S
+from raftwire._transport._attempts import POLL_STEP_S, checked_timeout
 from raftwire._transport._waits import Waits
 from raftwire.admin import Pause, Steps
 from raftwire.errors import AdminError, Code, LocalError, LockLost
@@ -144,12 +144,12 @@ class BaseLock(Generic[K]):
         if timeout == -1:  # As in threading.
             return None
         timeout = self._timeout if timeout is None else timeout
-        if timeout is not None and isnan(timeout):
-            raise LocalError("a timeout is a number of seconds, not nan")
-        return None if timeout is None else max(0.0, timeout)
+        return None if timeout is None else checked_timeout(timeout)
 
     def _new_claim(self, request_timeout: float) -> Claim:
-        return Claim(self.name, self._value, self.ttl, request_timeout, self.renewals)
+        return Claim(
+            self.name, self._value, self.ttl, checked_timeout(request_timeout), self.renewals
+        )
 
     # ---- turns -----------------------------------------------------------------------------------
 

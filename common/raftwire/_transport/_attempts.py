@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from raftwire._transport._route import Scope
 from raftwire.admin import Call
-from raftwire.errors import AdminError, Code, ExitCode, Outcome, RemoteError, facts_of
+from raftwire.errors import AdminError, Code, ExitCode, LocalError, Outcome, RemoteError, facts_of
 
 _BACKOFF_FIRST_S: Final = 0.01
 _BACKOFF_MAX_S: Final = 0.5
@@ -91,6 +91,15 @@ def connect_seconds(left: float, attempts: Attempts | None) -> float:
     return min(max(left / 3, 0.5), 1.5) * 2.0**rounds
 
 
+def checked_timeout(seconds: float, error: type[Exception] = LocalError) -> float:
+    """Return a timeout, or 0 for a negative one. Refuse nan, whose deadline would never pass."""
+    if seconds >= 0:
+        return seconds
+    if seconds < 0:
+        return 0.0
+    raise error("a timeout is a number of seconds, not nan")
+
+
 class Attempts:
     """The attempts to get one call answered, up to a deadline on the caller's monotonic clock.
 
@@ -158,7 +167,7 @@ class Attempts:
         self._backoff = min(self._backoff * 2, _BACKOFF_MAX_S)
         if error.code == Code.CONNECT and self.deadline - now > 2 * _RECONNECT_S:
             delay = min(delay, self.deadline - now - _RECONNECT_S)  # The last moments count too.
-        if not now + delay < self.deadline:  # Also if the timeout is nan.
+        if now + delay >= self.deadline:
             raise self.final(error)
         return delay
 
@@ -252,7 +261,7 @@ class StreamAttempts:
         has_begun: bool = False,
     ) -> None:
         self.attempts = begin()
-        self.timeout = timeout and max(timeout, 0.0)
+        self.timeout = timeout and checked_timeout(timeout)
         #: When the wait for the next item ends.
         self.deadline = inf
         #: When the last connection was opened.

@@ -13,7 +13,7 @@ import pytest
 import raftd
 import raftd.testing
 from raftctl.ports import free_port
-from raftwire import AdminError, AsyncClient, Client, Code, Outcome, kv
+from raftwire import AdminError, AsyncClient, Client, Code, LocalError, Outcome, kv
 from tests.harness.ctl import on
 from tests.harness.processes import DEADLINE, Cluster, running_cluster, wait_for
 
@@ -227,10 +227,40 @@ def test_a_negative_timeout_counts_as_zero(members):
     check(run_all(calls, -60), 0, refused(Code.NO_QUORUM))
 
 
-def test_a_timeout_of_nan_does_not_wait_for_a_node_for_ever(members):
-    with pytest.raises(AdminError) as raised, Client(members.socket(1)) as client:
-        client.kv.get("k", timeout=float("nan"))
-    assert raised.value.code == Code.CONNECT
+def test_a_timeout_of_nan_is_refused_before_any_effect(members):
+    members.start(1, 2, 3)
+    node, path = members.nodes[1], members.socket(1)
+    node.ready(timeout=DEADLINE)
+
+    async def first(items_of):
+        async with AsyncClient(path) as client:
+            await anext(items_of(client))
+
+    calls = {
+        **socket_calls(path, members.stack),
+        **node_calls(node, members.counters[1]),
+        "watch": lambda t: watch(node, t),
+        "default": lambda t: Client(path, timeout=t).kv.put("k", "v"),
+        "default of a watch": lambda t: watch(Client(path, timeout=t), 1),
+        "async watch": lambda t: asyncio.run(first(lambda c: c.kv.watch("k", timeout=t))),
+        "async many": lambda t: asyncio.run(first(lambda c: c.propose_many([b"x"], timeout=t))),
+        "ready": lambda t: node.ready(timeout=t),
+        "wait_for": lambda t: node.wait_for(lambda _: False, timeout=t),
+        "directory": lambda t: raftd.Node(
+            3, members.peers, data_dir=members.folder / "3", directory_timeout=t
+        ),
+    }
+    for call in calls.values():
+        with pytest.raises((LocalError, ValueError), match="seconds, not nan"):
+            call(float("nan"))
+    assert node.kv.get("k") is None
+
+
+def test_a_node_counts_any_negative_timeout_as_zero(members):
+    members.start(1)
+    with pytest.raises(AdminError) as raised:
+        members.nodes[1].propose(b"x", timeout=float("-inf"))
+    assert raised.value.outcome is Outcome.NOT_APPLIED
 
 
 def test_the_majority_has_gone(members):
