@@ -375,7 +375,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
         """Yield the items that arrive over one connection."""
         call, failover = stream.call, self._stream_failover(resumable=stream.resumable)
         reading.tried_at = monotonic()
-        begin_by = min(reading.tried_at + self.timeout, reading.deadline)
+        begin_by = min(reading.tried_at + max(self.timeout, GRACE_S), reading.deadline)
         await link.prepare(call, self._connect_by(begin_by, reading.attempts), begin_by, waits)
         request_id = link.subscribe(call.request, reading.timeout, no_forward=self.no_forward)
         # On a shared link, the large messages of other watches would put off the timeout for ever.

@@ -472,7 +472,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         """Yield the items that arrive over one connection."""
         call, failover = stream.call, self._stream_failover(resumable=stream.resumable)
         reading.tried_at = monotonic()
-        begin_by = min(reading.tried_at + self.timeout, reading.deadline)
+        begin_by = min(reading.tried_at + max(self.timeout, GRACE_S), reading.deadline)
         connection = self._take(endpoint, call, waits, begin_by, reading.attempts, new=True)
         try:
             channel, more = connection.channel, True

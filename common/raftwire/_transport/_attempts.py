@@ -276,6 +276,8 @@ class StreamAttempts:
         self._node = 0
         # The error of a node that was removed, and the deadline for finding another member.
         self._removed: tuple[AdminError, float] | None = None
+        # The latest refusal for lack of a leader; the last attempt may be too short to get it.
+        self._cause: AdminError | None = None
         self.delivered()
 
     def answered(self, node: int = 0) -> None:
@@ -283,6 +285,7 @@ class StreamAttempts:
         if node != self._node:
             self._node, self._removed = node, None
         self._answered, self._lost, self._pause = True, False, _RECONNECT_S
+        self._cause = None
 
     def delivered(self) -> None:
         """Restart the timeout, because the reader has received an item."""
@@ -300,7 +303,8 @@ class StreamAttempts:
     def after(self, error: AdminError, now: float) -> float:
         """Return how long to wait before the next connection, seconds; raise if there is none."""
         if now >= self.deadline:
-            raise error
+            is_silence = error.code in (Code.TIMEOUT, Code.CONNECT)
+            raise self._cause if is_silence and self._cause is not None else error
         if error.code == Code.NOT_MEMBER and self._removed is None:
             self._removed = error, now + self._resume_timeout
         if self._removed is not None and now >= self._removed[1]:
@@ -319,6 +323,8 @@ class StreamAttempts:
                 return min(pause, self.deadline - now)
             if ended and now + _RECONNECT_S < self.attempts.deadline:
                 return _RECONNECT_S
+        if error.code in (Code.NO_LEADER, Code.NO_QUORUM):
+            self._cause = error
         return min(self.attempts.after(error, now), self.deadline - now)
 
 

@@ -227,14 +227,40 @@ def test_a_negative_timeout_counts_as_zero(members):
     check(run_all(calls, -60), 0, refused(Code.NO_QUORUM))
 
 
+def first_async(path, items_of, **options):
+    async def main():
+        async with AsyncClient(path, **options) as client:
+            return await anext(items_of(client))
+
+    return asyncio.run(main())
+
+
+def test_streams_name_the_missing_majority_of_a_new_cluster(members, monkeypatch):
+    monkeypatch.undo()  # A stream retries until the end of its grace.
+    members.start(1)
+    path = members.socket(1)
+    client = members.stack.enter_context(Client(path))
+    calls = {
+        "watch": lambda t: next(client.kv.watch("k", timeout=t)),
+        "log": lambda t: next(client.log_read(timeout=t)),
+        "async watch": lambda t: first_async(path, lambda c: c.kv.watch("k", timeout=t)),
+        "async log": lambda t: first_async(path, lambda c: c.log_read(timeout=t)),
+        "default of 0": lambda t: first_async(path, lambda c: c.log_read(timeout=t), timeout=0),
+    }
+
+    def all_have_named_it():  # On a busy machine, the node's refusal may come too late.
+        for name, (error, _) in run_all(calls, 0.5).items():
+            if error.code == Code.NO_QUORUM:
+                del calls[name]
+        return not calls
+
+    wait_for("NO_QUORUM from each stream", all_have_named_it)
+
+
 def test_a_timeout_of_nan_is_refused_before_any_effect(members):
     members.start(1, 2, 3)
     node, path = members.nodes[1], members.socket(1)
     node.ready(timeout=DEADLINE)
-
-    async def first(items_of):
-        async with AsyncClient(path) as client:
-            await anext(items_of(client))
 
     calls = {
         **socket_calls(path, members.stack),
@@ -242,8 +268,8 @@ def test_a_timeout_of_nan_is_refused_before_any_effect(members):
         "watch": lambda t: watch(node, t),
         "default": lambda t: Client(path, timeout=t).kv.put("k", "v"),
         "default of a watch": lambda t: watch(Client(path, timeout=t), 1),
-        "async watch": lambda t: asyncio.run(first(lambda c: c.kv.watch("k", timeout=t))),
-        "async many": lambda t: asyncio.run(first(lambda c: c.propose_many([b"x"], timeout=t))),
+        "async watch": lambda t: first_async(path, lambda c: c.kv.watch("k", timeout=t)),
+        "async many": lambda t: first_async(path, lambda c: c.propose_many([b"x"], timeout=t)),
         "ready": lambda t: node.ready(timeout=t),
         "wait_for": lambda t: node.wait_for(lambda _: False, timeout=t),
         "directory": lambda t: raftd.Node(
