@@ -12,6 +12,7 @@ from raftd.embed.machines import Machine
 from raftd.member import Member
 from raftd.objects.state.link import CALL_TIMEOUT
 from raftd.testing.ports import ReservedPort
+from raftwire._transport._attempts import checked_timeout
 from raftwire.errors import AdminError
 
 M = TypeVar("M", bound=Machine)
@@ -242,7 +243,7 @@ class Cluster(Generic[M]):
 
     def wait_for(self, condition: Callable[[], T], *, timeout: float = WAIT_SECONDS) -> T:
         """Return the first true result of ``condition``; else TimeoutError."""
-        deadline = time.monotonic() + timeout
+        deadline = time.monotonic() + checked_timeout(timeout, ValueError)
         while not (found := condition()):
             if time.monotonic() > deadline:
                 raise TimeoutError(f"the condition was not true within {timeout:g} s")

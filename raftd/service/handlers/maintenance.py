@@ -18,7 +18,7 @@ from raftd.state_machine.applier import ApplyOutcome
 from raftd.state_machine.hosted import read_refusal
 from raftd.storage.log_store import BOOTSTRAP_INDEX
 from raftwire.admin import Request
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError, Code, Outcome
 from raftwire.limits import KIB
 from raftwire.proto import admin_pb2 as pb
 
@@ -72,6 +72,7 @@ class DataService(HandlerGroup):
                 Code.TIMEOUT,
                 "the snapshot is being made and not finished yet",
                 hint="see `raftctl snapshot list` in a while, or give a longer --timeout",
+                outcome=Outcome.UNKNOWN,
             ) from None
         took_ms = int((self._node.loop.time() - started) * 1000)
         return pb.SnapshotCreateReply(snapshot=info_of(file), took_ms=took_ms)

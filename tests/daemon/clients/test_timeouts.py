@@ -464,3 +464,17 @@ def test_a_claim_of_another_thread_is_no_holder_until_it_has_read_the_queue():
         wait_for("the claim", lambda: shared._turns and shared._turns[0].claim.token)
         with pytest.raises(AdminError, match="CONNECT"):
             shared.acquire(timeout=0.1)
+
+
+def test_a_snapshot_that_outlasts_its_timeout_may_still_be_made(monkeypatch):
+    with raftd.testing.Cluster("kv", 1, **QUICK) as cluster:
+        snapshots = cluster.node(1)._node._running().snapshots
+        monkeypatch.setattr(snapshots, "fresh", asyncio.Future)
+        with pytest.raises(AdminError) as raised:
+            cluster.node(cluster.leader()).client.snapshot_create(timeout=0)
+        assert raised.value.outcome is Outcome.UNKNOWN
+
+
+def test_a_cluster_for_tests_refuses_a_timeout_of_nan():
+    with raftd.testing.Cluster("kv", 1, **QUICK) as cluster, pytest.raises(ValueError, match="nan"):
+        cluster.wait_for(lambda: True, timeout=float("nan"))
