@@ -130,10 +130,7 @@ def can_roll_back(facts: Facts) -> bool:
         return False
     # A member whose data differs still votes, and stores entries.
     judged = replace(_for_election(facts), differing=(), outvoted={})
-    old = facts.voter_sets[-1]
-    if len(old) > 1 and old.isdisjoint(facts.missing):
-        judged = replace(judged, incomplete=())  # Together they elect the one with the longest log.
-    return assess(judged, old).spare >= 0
+    return assess(judged, facts.voter_sets[-1]).spare >= 0
 
 
 def _for_election(facts: Facts) -> Facts:
@@ -157,8 +154,23 @@ def _way_out(facts: Facts) -> str:
     if can_roll_back(facts):
         return f"undo the change with `raftctl member abort`, or {repair}"
     if any(len(up) < majority(len(voters)) for voters, up in _majorities(facts)):
-        return in_lines(repair, "only if a majority is lost permanently, follow raftctl-recover(1)")
+        return in_lines(repair, _last_resort(judged))
     return repair
+
+
+def _last_resort(facts: Facts) -> str:
+    """Return the advice for a majority that will not come back."""
+    old = facts.voter_sets[-1]
+    all_run = len(old) > 1 and old.isdisjoint(facts.missing)
+    if not (all_run and can_roll_back(replace(facts, incomplete=()))):
+        return "only if a majority is lost permanently, follow raftctl-recover(1)"
+    # Incomplete logs elect the longest of them once each has heard of all the others.
+    return in_lines(
+        *(link_problem(*link).advice for link in broken_links(facts, old)),
+        "the old voters may have lost the last writes; only if a majority of the new voters is "
+        "lost permanently, follow raftctl-recover(1) with all old and new survivors, or accept the "
+        "possible loss with `raftctl member abort`",
+    )
 
 
 def _majorities(facts: Facts) -> list[tuple[list[int], list[int]]]:
