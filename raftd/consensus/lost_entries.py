@@ -195,6 +195,14 @@ class LostEntries:
             own = max(own, rollback)  # The entries in between were never acknowledged.
         return sorted(peer_id for peer_id, end in self._ends.items() if end > own)
 
+    def has_longer_rival(self) -> bool:
+        """Return whether this incomplete log must leave an election to a connected old voter."""
+        if self._enough is None:
+            return False
+        own = self._place(self._raft.raft_log.last_index())
+        rivals = filter(self._cluster.reachable, self._raft.prs.configuration.voters)
+        return own < self._enough and any(self._ends.get(rival, own) > own for rival in rivals)
+
     def risks_writes(self, term: int) -> bool:
         """Return whether finishing a peer's Rollback of ``term`` here could discard lost writes."""
         if not self.aborts_alone():

@@ -42,7 +42,10 @@ async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float
                 raise
         # Retry: others may have voted in this term already, or still follow a dead leader.
         patience = min(give_up, loop.time() + random.uniform(0.5, 1.0) * node.election_timeout)  # noqa: S311
-        if not await node.until(decided, patience) and loop.time() >= give_up:
+        if await node.until(decided, patience):
+            return
+        # The request goes on to the other old voters, within the same timeout.
+        if loop.time() >= give_up or node.lost_entries.has_longer_rival():
             if raft.campaigns_for_rollback:
                 node.step_down()  # Or late votes would roll back after this refusal.
             raise _not_elected(node, old)
@@ -55,7 +58,8 @@ async def win_before_begin(node: RaftLoop, deadline: float) -> bool:
     """
     deadline -= node.config.heartbeat  # Or the member that relays the abort reports a timeout.
     await _require_no_longer_log(node, deadline)
-    give_up = min(deadline, node.loop.time() + _CAMPAIGN_ELECTIONS * node.election_timeout)
+    elections = 1 if node.lost_entries.has_longer_rival() else _CAMPAIGN_ELECTIONS
+    give_up = min(deadline, node.loop.time() + elections * node.election_timeout)
     with node.lost_entries.without_new_voters():
         return await node.until(lambda: bool(node.cluster.leader), give_up)
 

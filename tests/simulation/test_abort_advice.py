@@ -60,3 +60,21 @@ def test_an_abort_advises_no_recovery_from_a_longer_log_that_is_gone(cluster):
     assert run.wait(10_000.0, run.world.nodes[1].engine.lost_entries.longer_logs)
     run.kill(4)
     follow_advice(run, 4, 1)
+
+
+@pytest.mark.parametrize("at", [1, 2, 5])
+def test_an_abort_spends_little_time_on_torn_logs_that_cannot_be_elected(cluster, at):
+    run = cluster(5)
+    done(run, 1, kind=Change.BEGIN, voters=[5, 6], addrs={6: "host6"})
+    longest = run.world.nodes[5]
+    run.world.nodes[1].engine.hand_over(5)
+    run.wait(2000.0)
+    assert longest.engine.is_leader
+    seconds = 11 * longest.engine.election_timeout
+    for node_id in 1, 2, 3, 4, 6:
+        cut_power(run, run.world.nodes[node_id], KEEP_ALL, torn=True)
+    assert not run.serves(50.0)
+    cut_power(run, longest, KEEP_ALL, torn=True)
+    run.mend_all(but=[6])
+    run.wait(2000.0)
+    assert done(run, at, seconds=seconds, kind=Change.ABORT).after.voters == [1, 2, 3, 4, 5]
