@@ -484,10 +484,13 @@ class RawNode(Generic[StorageT]):
         two Readys. The log, the term and the vote stay as they are.
 
         Raises:
-            ViolatesContract: This node leads, entries that were handed out are not applied, or
-                `index` is not applied, is compacted, or precedes the last change of members.
+            ViolatesContract: This node leads or has no configuration, entries that were handed out
+                are not applied, or `index` is not applied, is compacted, or precedes the last
+                change of members.
         """
         raft, log = self.raft, self.raft.raft_log
+        if not raft.prs.configuration.voters:  # It would derive one from the changes it skipped.
+            raise ViolatesContract("a node that has no configuration cannot apply entries again")
         lowest = max(log.first_index() - 1, raft.prs.config_index)
         if raft.state is _LEADER or not lowest <= index <= log.applied == self._handed_out:
             raise ViolatesContract(

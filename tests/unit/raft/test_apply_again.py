@@ -2,7 +2,7 @@
 
 import pytest
 
-from raft import RawNode
+from raft import MemStorage, RawNode
 from raft.eraftpb import AddLearnerNode, Message, MsgAppend
 from raft.errors import ViolatesContract
 from tests.harness.builders import a_config, a_leader, a_storage, change_entry, v1
@@ -80,3 +80,8 @@ def test_a_change_of_the_members_is_never_applied_again():
 def test_a_leader_cannot_go_back():
     with pytest.raises(ViolatesContract, match="only a follower"):
         a_leader().node.apply_again_after(1)
+
+
+def test_a_node_without_a_configuration_cannot_go_back_to_derive_one():
+    with pytest.raises(ViolatesContract, match="no configuration"):
+        RawNode(a_config(), MemStorage()).apply_again_after(0)
