@@ -159,6 +159,10 @@ class WriteBuffer(Records):
             cache[key] = value
         return value
 
+    def widen_cache(self) -> None:
+        """Prepare the store for many lookups of neighbouring keys."""
+        self._kv.widen_cache(self._family)
+
     def scan(
         self, start: bytes = b"", end: bytes | None = None, *, limit: int = 0, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:

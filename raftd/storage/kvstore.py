@@ -219,6 +219,9 @@ class KeyValueStore(Protocol):
     def failure(self) -> StoreWriteError | None:
         """The latched write error, if one happened."""
 
+    def widen_cache(self, cf: ColumnFamily) -> None:
+        """Prepare for many lookups of neighbouring keys, until the next `tune`."""
+
     def tune(self) -> None:
         """Adapt the caches and write buffers to the amount of data; called regularly."""
 

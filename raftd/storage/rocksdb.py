@@ -411,6 +411,10 @@ class RocksStore:
         self._check_open()
         return Position(self._db.latest_sequence_number(), _newest_wal(self._db_path))
 
+    def widen_cache(self, cf: ColumnFamily) -> None:
+        """Prepare for many lookups of neighbouring keys, until the next `tune`."""
+        self._budget.widen(cf)
+
     def tune(self) -> None:
         """Adapt the caches and write buffers to the amount of data."""
         self._check_open()

@@ -75,9 +75,13 @@ class MemoryBudget:
         elif first is None or len(first[1]) < _LARGE_VALUE_BYTES:
             self._wasted[family] += seconds
             if self._wasted[family] > _WASTED_SECONDS_MAX:
-                self.caches[family].set_capacity(_LEVEL_0_BYTES)
+                self.widen(family)
         if first is not None:
             yield first
+
+    def widen(self, family: ColumnFamily) -> None:
+        """Let a cache hold all of level 0, until `adapt`."""
+        self.caches[family].set_capacity(_LEVEL_0_BYTES)
 
     def adapt(self, tables: Sequence[rocksdict.Rdict]) -> None:
         """Double the sizes as far as the keys call for; ``tables`` is indexed by column family."""

@@ -141,13 +141,13 @@ async def _burst(command, count, deleted, folder, scale):
         return longest
 
 
-async def revoke_among_large_values(folder, scale, gauge=time.thread_time):
+async def revoke_among_large_values(folder, scale, gauge=time.thread_time, size=MIB):
     """Return the costliest round of revoking small keys that share their blocks with megabytes."""
-    async with Nodes(folder) as nodes:
+    async with Nodes(folder, max_entry_bytes="4MiB") as nodes:
         await nodes.apply([kv.lease_grant(1, 100_000)])
         for first in range(0, int(10_000 * scale), 50):
             small = [kv.put(_key(n), b"", lease=1) for n in range(first, first + 50)]
-            large = kv.put(_key(first + 49) + b"+", os.urandom(MIB))
+            large = kv.put(_key(first + 49) + b"+", os.urandom(size))
             await nodes.apply([kv.txn(success=[*small, large])])
         await nodes.restart()
         with Rounds(gauge) as rounds:

@@ -12,8 +12,10 @@ IO = Path("/proc/thread-self/io")
 
 
 @pytest.mark.skipif(not IO.exists(), reason="needs the I/O accounting of Linux")
-def test_a_revocation_reads_each_of_ten_large_values_a_few_times(short_dir):
+@pytest.mark.parametrize("size", [MIB, 3 * MIB])
+def test_a_revocation_reads_each_of_ten_large_values_a_few_times(short_dir, size):
     def bytes_read():
         return int(IO.read_text().split()[1])
 
-    assert MIB < asyncio.run(revoke_among_large_values(short_dir, 0.05, bytes_read)) < 100 * MIB
+    read = asyncio.run(revoke_among_large_values(short_dir, 0.05, bytes_read, size))
+    assert size < read < 100 * size

@@ -292,6 +292,9 @@ class MemoryStore:
         """The latched write error."""
         return self._failure
 
+    def widen_cache(self, cf: ColumnFamily) -> None:
+        """There is no cache."""
+
     def tune(self) -> None:
         """There is nothing to adapt."""
 

@@ -60,6 +60,7 @@ from raftd.state_machine.kv.revisions import Pair, scan
 from raftd.state_machine.kv.txn import Transaction
 from raftd.state_machine.kv.version1 import Version1Transaction
 from raftd.state_machine.loading import Loader
+from raftd.state_machine.write_buffer import WriteBuffer
 from raftd.storage.cluster_settings import (
     KV_COMMANDS_VERSION,
     STORED_REVOCATIONS_VERSION,
@@ -76,6 +77,9 @@ TTL_MAX: Final = 365 * 24 * 3600
 
 _LARGE_RECORD_BYTES: Final = 16 * KIB
 """A put that replaces a larger record does much more work than its entry shows."""
+
+_MANY_LOOKUPS: Final = 32
+"""From here on a revocation widens the cache: each key could read the same large neighbour."""
 
 _parse_query = query_parser(pb.KvQuery)
 
@@ -283,7 +287,9 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
         context.delete(LEASE + U64.pack(lease))
 
     def _pairs_of(self, context: ApplyContext, lease: int, meter: work.Meter) -> Iterator[Pair]:
-        for key in self.leased_keys.of(context, lease):
+        for count, key in enumerate(self.leased_keys.of(context, lease)):
+            if count == _MANY_LOOKUPS and isinstance(context, WriteBuffer):
+                context.widen_cache()
             meter.add(work.of_lookup(context, key))
             if (record := context.get(stored := KEY + key)) is None:
                 raise CorruptionError(f"lease {lease} of 'kv' has a key that does not exist")
