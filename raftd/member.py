@@ -166,6 +166,7 @@ class Member(Wiring):
         """Also save the state once it has rested, because only the next entry would do that."""
         super().ticked()
         now = self.loop.time()
+        self.snapshots.tick()
         self.compaction.tick(now)
         if self.applier.index != self._resting_index:
             self._resting_index, self._rests_since = self.applier.index, now

@@ -39,6 +39,12 @@ class LogHold:
         self._now = now
         self._silent_since: dict[int, float] = {}  # Infinite for a member that answers.
 
+    def tick(self) -> None:
+        """End the silence of the members that answer; the next compaction may be hours away."""
+        for to in self._silent_since:
+            if (progress := self._raft.prs.get(to)) is not None and progress.recent_active:
+                self._silent_since[to] = math.inf
+
     def needed_from(self, first_index: int, near: int) -> int:
         """Return the first index that must be kept, or 0 if there is no such limit.
 

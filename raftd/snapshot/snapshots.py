@@ -193,6 +193,10 @@ class Snapshots:
         """Return the session for a member's incoming snapshot connection."""
         return SnapshotSession(self._receiver, peer_id, wire)
 
+    def tick(self) -> None:
+        """Note which members answer, for `needed_from`."""
+        self._hold.tick()
+
     def needed_from(self, near: int) -> int:
         """Return the first entry that a snapshot's receiver needs to reach ``near``; 0 if none."""
         return self._hold.needed_from(self._store.first_index(), near)

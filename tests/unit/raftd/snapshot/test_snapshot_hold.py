@@ -132,3 +132,14 @@ def test_the_time_between_two_compactions_is_not_counted_as_silence() -> None:
     assert scene.needed() == 151
     scene.now += SILENCE_SECONDS + 0.1
     assert scene.needed() == 0
+
+
+def test_an_answer_between_two_compactions_ends_the_silence() -> None:
+    scene = Scene()
+    scene.at(2, 0, heard=False)
+    assert scene.needed() == 151
+    scene.now = 2 * SILENCE_SECONDS
+    scene.at(2, 0)
+    scene.hold.tick()
+    scene.at(2, 0, heard=False)
+    assert scene.needed() == 151
