@@ -228,9 +228,13 @@ def make_plan(
     _check_reports(reports, files or {})
     # The newest applied configuration determines whose acknowledgements counted last.
     newest = max(reports, key=lambda report: (report.config_index, report.applied))
-    members = {*newest.voters, *newest.voters_outgoing, *newest.learners, *newest.later_voters}
+    # Only the former single voter knows of a change that it has lost; its learners do not.
+    alone = newest.voters_outgoing or newest.voters
+    later = [k for one in reports if alone == [one.node_id] for k in one.later_voters]
+    later = later or newest.later_voters
+    members = {*newest.voters, *newest.voters_outgoing, *newest.learners, *later}
     alive = {report.node_id for report in reports}
-    known = newest.voters, newest.voters_outgoing, newest.later_voters
+    known = newest.voters, newest.voters_outgoing, later
     voter_sets = [set(voters) for voters in known if voters]
     lost = sorted(set().union(*voter_sets) - alive)
     # A node with an incomplete log waits for all voters; see `raftd.consensus.lost_entries`.

@@ -394,3 +394,10 @@ def test_a_plan_says_which_logs_it_could_not_compare() -> None:
     assert "node 2 may have acknowledged writes that node 1 lacks" in doubt
     assert not doubts(samples=[[81, 7], [100, 5]])
     assert not doubts(last=200, commit=200, applied=200)
+
+
+@pytest.mark.parametrize("applied", [90, 95])
+def test_the_report_of_a_learner_does_not_hide_a_lost_growth(applied: int) -> None:
+    torn = report(1, incomplete=True, later_voters=[1, 2, 3], **of(1))
+    made = plan(report(4, applied=applied, **of(1)), torn)
+    assert (made.lost, made.may_lose) == ([2, 3], True)
