@@ -18,8 +18,6 @@ _MEMTABLE_BYTES: Final = 4 * MIB
 _CACHE_BYTES: Final = MIB
 """Initial sizes of one memtable and of the block cache, per column family; see `MemoryBudget`.
 The kernel caches the files too, and reading a block from there takes only a few microseconds."""
-_STATE_CACHE_BYTES: Final = 2 * MIB + 512 * KIB
-"""Holds a block with a value of the usual maximum, which its small neighbours would each read."""
 _LOG_MEMTABLE_BYTES: Final = 2 * MIB
 """For the log and META, which are seldom read."""
 _BUDGET_BYTES_PER_KEY: Final = 16
@@ -53,10 +51,9 @@ class MemoryBudget:
     """
 
     def __init__(self) -> None:
+        self.caches = {family: rocksdict.Cache(_CACHE_BYTES) for family in ColumnFamily}
         self._sizes = dict.fromkeys(_LOOKED_UP, _MEMTABLE_BYTES)
         self._cache_bytes = dict.fromkeys(ColumnFamily, _CACHE_BYTES)
-        self._cache_bytes[ColumnFamily.STATE] = _STATE_CACHE_BYTES
-        self.caches = {family: _unsharded_cache(size) for family, size in self._cache_bytes.items()}
         self._wasted = dict.fromkeys(ColumnFamily, 0.0)  # Seconds of recent slow seeks.
 
     def first_of(
@@ -104,13 +101,6 @@ class MemoryBudget:
                 tables[family].set_options(changes)
         for family, cache in self.caches.items():
             cache.set_capacity(self._cache_bytes[family])
-
-
-def _unsharded_cache(size: int) -> rocksdict.Cache:
-    """Return a cache that one block may fill. RocksDB chooses the shards by the first capacity."""
-    cache = rocksdict.Cache(1)
-    cache.set_capacity(size)
-    return cache
 
 
 def _level_0_files(memtable_bytes: int) -> int:

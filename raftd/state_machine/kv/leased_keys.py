@@ -9,7 +9,7 @@ from typing import Final
 
 from raftd.state_machine.interface import ApplyContext, Reader
 from raftd.state_machine.kv.claims import Claims, claim_key
-from raftd.state_machine.kv.records import ATTACHED, ATTACHED_END, KEY, U64
+from raftd.state_machine.kv.records import ATTACHED, ATTACHED_END, KEY, U64, keys_of
 from raftd.state_machine.loading import STEP_BYTES, Steps, in_chunks
 
 _KEYS_MAX: Final = 4
@@ -66,12 +66,7 @@ class LeasedKeys:
     def of(self, reader: Reader, lease: int) -> Iterable[bytes]:
         """Return the keys of a lease, in order."""
         keys = self._keys.get(lease, ())
-        if keys is not None:
-            return keys
-        # In chunks: an open scan pins blocks in the cache, which the caller's lookups need.
-        start = ATTACHED + U64.pack(lease)
-        chunks = in_chunks(reader.scan, start, ATTACHED + U64.pack(lease + 1))
-        return (attached[len(start) :] for chunk in chunks for attached, _ in chunk)
+        return keys_of(reader, lease) if keys is None else keys
 
     def forget(self, lease: int) -> None:
         """Drop a lease that has ended; it has no keys left."""
