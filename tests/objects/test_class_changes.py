@@ -46,6 +46,9 @@ ROWS = {
         "dataclass: a field without a default is added",
         "dataclass: a field without a default is removed",
     ],
+    # These two are in test_pydantic_defaults.py.
+    "a field whose factory takes the other fields": [],
+    "a field of a plain dataclass or a named tuple": [],
     "a field or member is renamed": [
         "pydantic dataclass: a field is renamed",
         "Enum: a member is renamed",

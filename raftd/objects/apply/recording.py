@@ -36,6 +36,8 @@ _OBJECT_PREFIX: Final = "@"
 _MANGLED: Final = re.compile(r"_[^_].*?__.+(?<!__)")
 _CODEC: Final = text_of, parse_text
 _STEP_ITEMS: Final = 200
+_COMMAND_BYTES: Final = 1024 * 1024
+"""Schemas beyond this go into further commands; half the default of ``max_entry_bytes``."""
 
 Features = frozenset[str]
 
@@ -98,14 +100,21 @@ def announced(member: Features) -> dict[str, Schema]:
 
 
 def next_command(state: State, members: Iterable[Features]) -> bytes | None:
-    """Return the command that records what all members have by now; None if that is done."""
+    """Return the next command that records what all members have; None if that is done."""
     each = [announced(member) for member in members]
     changed = {}
     for name in sorted({*state.schemas, *(name for member in each for name in member)}):
         having = [member[name] for member in each if name in member]
         if (schema := schemas.successor(name, state.schemas.get(name), having)) is not None:
             changed[name] = schema.text()
-    return _command(schemas=changed) if changed else None
+    first, size = dict[str, str](), 0
+    # Large enums come last, because a starting member does not wait for all commands.
+    for name in sorted(changed, key=lambda name: len(changed[name])):
+        size += len(json.dumps([name, changed[name]]))
+        if first and size > _COMMAND_BYTES:
+            break
+        first[name] = changed[name]
+    return _command(schemas=first) if first else None
 
 
 def _command(**keywords: Any) -> bytes:

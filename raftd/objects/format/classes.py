@@ -8,7 +8,6 @@ import dataclasses
 import enum
 import inspect
 import json
-import sys
 import types
 import typing
 from collections.abc import Callable, Iterable, Mapping
@@ -278,7 +277,8 @@ class Record(Form):
         found, earlier = {}, dict[str, Any]()
         for name in self.names:
             value, factory = self.defaults.get(name, _MISSING), self._factories.get(name)
-            if (field := self._validated.get(name)) is not None:
+            field = self._validated.get(name, value if pydantic_fields.is_field(value) else None)
+            if field is not None:
                 value, factory = _default_of(field), field.default_factory
             value = value if factory is None else _constant_of(factory)
             own, written = self.own_name(name), _MISSING
@@ -304,6 +304,7 @@ class Record(Form):
             field = self._validated.get(name)
             is_optional = name in self.defaults or name in self._factories
             has_factory = name in self._factories or bool(field and field.default_factory)
+            hint = field and pydantic_fields.resolved(self.kind, field.annotation, list(BY_TYPE))
             found[name] = Part(
                 default,
                 default,
@@ -316,9 +317,16 @@ class Record(Form):
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.
                 is_fixed=not (has_factory or self.is_argument(self.own_name(name))),
-                type="" if field is None else _type_name(_resolved(self.kind, field.annotation)),
+                type="" if field is None else _type_name(hint),
+                is_indirect=self._is_indirect(name),
             )
         return found
+
+    def _is_indirect(self, name: str) -> bool:
+        if (field := self._validated.get(name)) is not None:
+            return pydantic_fields.takes_fields(field.default_factory)
+        is_field = pydantic_fields.is_field(self.defaults.get(name))
+        return is_field or pydantic_fields.takes_fields(self._factories.get(name))
 
     def _is_compared(self, name: str) -> bool:
         return True
@@ -356,17 +364,6 @@ def _constant_of(factory: Callable[[], Any]) -> Any:
 
 def _default_of(field: Any) -> Any:
     return _MISSING if type(field.default).__name__ == "PydanticUndefinedType" else field.default
-
-
-def _resolved(kind: type, annotation: Any) -> Any:
-    """Return an annotation without the names that pydantic looks up only when it is first used."""
-    holder = types.SimpleNamespace(__annotations__={"field": annotation})
-    # A declared class may be local to a function, or be imported only for type checkers.
-    declared = {each.__name__: each for each in list(BY_TYPE)}
-    with suppress(Exception):
-        names = declared | vars(sys.modules[kind.__module__])
-        return typing.get_type_hints(holder, names, {})["field"]
-    return annotation
 
 
 def _type_name(annotation: Any) -> str:

@@ -52,7 +52,7 @@ last with a field or member, or with `classes.EXTRA` and a name that must not be
 NEEDS_SCHEMAS: Final[Need] = ("notes",)
 
 _TAG_BYTES: Final = b'"$raftd"'
-_CLASS_BYTES: Final = b'"$raftd":["class"'
+CLASS_BYTES: Final = b'"$raftd":["class"'
 _DEFAULTS_BYTES: Final = b'"$raftd":["defaults"'
 _DEFAULTS_PART: Final = re.compile(rb',\{"\$raftd":\["defaults","(?:[^"\\]++|\\.)*+"\]\}')
 _NOTE_BYTES: Final = b'"$raftd.'
@@ -179,7 +179,7 @@ def encode_row(value: Any, where: str, before: bytes | None, string_keys: bool) 
             " raftd.ReplicatedDict with smaller items"
         )
     # Another version of a class, or of raftd, may have written the same value in another way.
-    may_differ = before and (_CLASS_BYTES in before or (b"\\u" in before and not row.isascii()))
+    may_differ = before and (CLASS_BYTES in before or (b"\\u" in before and not row.isascii()))
     return before if before and may_differ and _rewritten(before) == row else row
 
 
@@ -242,7 +242,7 @@ def complete(row: bytes) -> bytes:
         return found
 
     read = json.JSONDecoder(object_hook=fill).decode
-    return dump(read(row.decode()), utf8=True) if _CLASS_BYTES in row else row
+    return dump(read(row.decode()), utf8=True) if CLASS_BYTES in row else row
 
 
 def has_notes(data: bytes) -> bool:

@@ -48,6 +48,7 @@ def _differences(form: classes.Form, schema: Schema) -> dict[str, Part]:
             for name, part in own_schema(form).parts.items()
             if (recorded := schema.parts.get(name)) and recorded.default is not None
             if (recorded.default, recorded.unvalidated) != (part.default, part.unvalidated)
+            or recorded.is_indirect != part.is_indirect
         }
     found: dict[str, Part] = schema.cache[form]
     return found
@@ -85,6 +86,7 @@ def _wrap_constructor(form: classes.Record) -> None:
         made = first if is_tuple else type(first)
         # A declared subclass has its own wrapper, and its fields are no arguments here.
         defaults = _in_effect(made) if classes.BY_TYPE.get(made) is form else {}
+        defaults = {name: part for name, part in defaults.items() if not part.is_indirect}
         if not defaults:
             return original(first, *args, **kwargs)
         positional = set(list(signature.parameters)[: len(args)])

@@ -4,15 +4,16 @@ Only the table of encoded rows is copied between two calls. The rows are decoded
 reading thread, or sent to a client in chunks without being decoded.
 """
 
+import json
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
 from itertools import islice
 from typing import Any, Final, Literal
 from weakref import WeakSet
 
-from raftd.objects.format.codec import TAG, complete, decode, encode, is_tagged
+from raftd.objects.format.codec import CLASS_BYTES, TAG, complete, decode, encode
 from raftd.objects.format.features import using_schemas
-from raftd.objects.format.schemas import FLAG, Schema
+from raftd.objects.format.schemas import FLAG, RECORDS, Schema
 from raftd.objects.format.tables import DICT, STAMP, Table
 
 Part = Literal["items", "keys", "values"]
@@ -83,14 +84,28 @@ class Listing:
 
     def _completed(self) -> Iterator[bytes]:
         """Yield the values for a client, which does not know what a missing field means."""
-        may_lack = any(
-            part.is_added or schema.family == FLAG
-            for schema in self._schemas.values()
-            for part in schema.parts.values()
-        )
+        lacking: list[str] = []
+
+        def check(found: dict[str, Any]) -> dict[str, Any]:
+            if TAG in found and found[TAG][0] == "class":
+                name, data = found[TAG][1][:2]
+                schema = self._schemas.get(name)
+                if schema and (
+                    not schema.parts.keys() <= data.keys()
+                    if schema.family in RECORDS and type(data) is dict
+                    else schema.family == FLAG
+                ):
+                    lacking.append(name)
+            return found
+
+        # The schema cannot tell: a row of release 0.3.0 may lack any field.
+        scan = json.JSONDecoder(object_hook=check).raw_decode
         for value in self._values():
             completed = value
-            if may_lack and is_tagged(value):
+            if self._schemas and value.find(CLASS_BYTES) >= 0:
+                scan(value.decode())
+            if lacking:
+                lacking.clear()
                 with using_schemas(self._schemas):
                     completed = complete(value)
             yield completed

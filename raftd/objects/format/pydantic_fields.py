@@ -1,7 +1,10 @@
 """The defaults and aliases of pydantic's fields, read without importing pydantic."""
 
 import copy
+import inspect
 import sys
+import types
+import typing
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -20,6 +23,31 @@ def completed_fields(kind: Any) -> Any:
     with suppress(Exception):  # It is still not fully defined.
         len(kind.__pydantic_core_schema__)  # This ends a deferred build.
     return getattr(kind, "__pydantic_fields__", None) or kind.model_fields
+
+
+def resolved(kind: type, annotation: Any, classes: list[type]) -> Any:
+    """Return an annotation without the names that pydantic looks up only when it is first used."""
+    holder = types.SimpleNamespace(__annotations__={"field": annotation})
+    # A declared class may be local to a function, or be imported only for type checkers.
+    declared = {each.__name__: each for each in classes}
+    with suppress(Exception):
+        names = declared | vars(sys.modules[kind.__module__])
+        return typing.get_type_hints(holder, names, {})["field"]
+    return annotation
+
+
+def is_field(default: Any) -> bool:
+    """Return whether a default is a ``pydantic.Field``."""
+    return isinstance(default, getattr(sys.modules.get("pydantic.fields"), "FieldInfo", ()))
+
+
+def takes_fields(factory: Any) -> bool:
+    """Return whether pydantic would pass the other fields to a default factory."""
+    try:
+        (only,) = inspect.signature(factory).parameters.values()
+    except (TypeError, ValueError):
+        return False
+    return only.kind <= only.POSITIONAL_OR_KEYWORD and only.default is only.empty
 
 
 def validates_default(kind: Any, field: Any) -> bool:
@@ -138,7 +166,8 @@ class Validators:
                 "schema": inner["schema"] if inner["type"] == "default" else inner,
                 "default_factory": partial(self._default, owner, name),
             }
-            if part.type:  # For a class that is not pydantic's, its holder decides.
+            # For a class that is not pydantic's, its holder decides, unless a ``Field`` does.
+            if part.type or part.unvalidated or inner.get("validate_default") is False:
                 made["schema"]["validate_default"] = part.unvalidated is not None
         return made
 

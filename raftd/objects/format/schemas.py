@@ -9,6 +9,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 FEATURE_PREFIX: Final = "schema "
@@ -27,6 +28,7 @@ HOOKS: Final = "class with hooks"
 OBJECT: Final = "replicated object"
 """The families of classes. The parts of an object are its attributes with mangled names."""
 
+_INDIRECT: Final = "a factory that takes the other fields, or a pydantic.Field in a plain class"
 _REPLACE: Final = (
     "keep the class, declare the new one under another name, and convert the values in a method"
 )
@@ -49,10 +51,16 @@ class Part(NamedTuple):
     is_added: bool = False  # The class was recorded without it.
     is_retired: bool = False  # No member has it any longer.
     unvalidated: str | None = None  # The default as it is written, if pydantic validates it.
+    # A member without the field cannot tell its value in a new instance: its factory takes the
+    # other fields, or it is a ``pydantic.Field`` that works only inside another class.
+    is_indirect: bool = False
 
     def values(self) -> list[str]:
         return [each for each in (self.first, self.default, self.unvalidated) if each is not None]
 
+
+_DEFAULT: Final = "default", "unvalidated", "is_required", "is_indirect"
+_default_in: Final = attrgetter(*_DEFAULT)
 
 _USUAL: Final = list(Part._field_defaults.items())
 """Left out of the text, which each member announces for all parts of all classes."""
@@ -152,10 +160,8 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
     found = [member.parts[key] for member in members if key in member.parts]
     if found and found.count(part) == len(found):
         return part
-    defaults = {(each.default, each.unvalidated, each.is_required) for each in found}
-    if len(defaults) == 1:
-        default, unvalidated, is_required = defaults.pop()
-        part = part._replace(default=default, unvalidated=unvalidated, is_required=is_required)
+    if len({_default_in(each) for each in found}) == 1:
+        part = part._replace(**dict(zip(_DEFAULT, _default_in(found[0]), strict=True)))
     return part._replace(is_retired=not found)
 
 
@@ -196,12 +202,27 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
         )
     if required := [key for key in new if own.parts[key].is_required]:
         return f"the new field {name}.{required[0]} has no default for older values; give it one"
+    if indirect := [key for key in lacked if recorded.parts[key].is_indirect]:
+        return _without_indirect(f"{name}.{indirect[0]}", recorded.parts[indirect[0]])
+    if indirect := [key for key in gained if own.parts[key].is_indirect]:
+        return (
+            f"the default of the new field {name}.{indirect[0]} is {_INDIRECT}, so members without"
+            " the field would store another value; give it a constant default"
+        )
     changes = (
         _change(f"{name}.{key}", own, recorded.parts[key], part)
         for key, part in own.parts.items()
         if recorded.parts.get(key, part) != part
     )
     return next(filter(None, changes), "") or _reordered(name, recorded, own)
+
+
+def _without_indirect(name: str, recorded: Part) -> str:
+    first = "" if recorded.default else "make the field required and pass it in your methods, then "
+    return (
+        f"the default of {name} was {_INDIRECT}, so other members would store another value;"
+        f" {first}give it a constant default, and run each change on all members before the next"
+    )
 
 
 def _reordered(name: str, recorded: Schema, own: Schema) -> str:
@@ -247,6 +268,8 @@ def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
                 f"{name} equals {own.first or 'no value'} instead of {recorded.first or 'none'},"
                 " which stored keys rely on; give it its earlier value"
             )
+    elif recorded.is_indirect and not recorded.default and own.default and not own.is_indirect:
+        return _without_indirect(name, recorded)
     elif own.is_fixed and recorded.default is not None and own.default != recorded.default:
         return (
             f"{name} has another default than {recorded.default}, and is not an argument of the"
