@@ -30,6 +30,9 @@ _REMEMBERED_SECONDS: Final = 60.0
 
 _TEXT_MAX: Final = 300
 
+_SUPPORT_BYTES: Final = 1024 * 1024
+"""Beyond this, the features of further members go into the next entry, which must fit a frame."""
+
 
 class MemberVersion(NamedTuple):
     """A member's announcement on its current connection; empty if it is not connected."""
@@ -312,6 +315,8 @@ class Versions:
                     continue
                 if features != recorded.get(node_id):
                     command.set_support.members.add(id=node_id, machines=_machines(features))
+                    if command.ByteSize() > _SUPPORT_BYTES:
+                        break
         if command.WhichOneof("command") is None:
             self._propose_due()
             return
