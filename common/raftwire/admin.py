@@ -182,7 +182,7 @@ def propose(
     if expect_index or noop or wait != "applied":
         body = request.propose
         body.expect_index, body.noop = expect_index, noop
-        body.wait = _enum_value(pb.ProposeRequest.Wait, f"WAIT_{wait}")
+        body.wait = _enum_value(pb.ProposeRequest.Wait, "WAIT_" + wait)
     return Call(request, "propose", True, bool(key), timeout)
 
 

@@ -151,7 +151,7 @@ def current(result: KvResult) -> KeyValue | None:
 
 def claim_key(name: str, lease: int) -> bytes:
     """Return the key with which the owner of a lease claims a lock; etcdctl uses the same."""
-    return f"{name}/{lease:x}".encode()
+    return b"%b/%x" % (name.encode(), lease)  # An f-string would give the name of an enum's member.
 
 
 def lock_claims(pairs: Iterable[KeyValue], name: str) -> list[KeyValue]:

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from enum import Enum
 
 import pytest
 
@@ -273,3 +274,10 @@ def test_compactions_do_not_restart_the_timeout_of_an_observer(client, monkeypat
     monkeypatch.setattr(Leaders, "take", disturbed)
     with pytest.raises(AdminError, match="TIMEOUT"):
         asyncio.run(follow()) if is_async else list(client.observe("unchanged", timeout=1))
+
+
+def test_a_name_may_be_a_member_of_an_enum(client):
+    name = Enum("Job", {"REPORT": "report"}, type=str).REPORT
+    with client.elect(name, "first", ttl=TTL, timeout=0):
+        assert not client.lock("report").acquire(blocking=False)
+        assert values(client.contenders(name))[:1] == take(client.observe(name), 1) == ["first"]

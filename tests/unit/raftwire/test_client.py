@@ -12,6 +12,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack
+from enum import Enum
 from pathlib import Path
 from queue import Queue
 from typing import Any, Protocol
@@ -218,6 +219,11 @@ def test_a_proposal_and_its_answer(make: Make, node: Node) -> None:
     assert request.protocol == 4
     assert 2000 < request.deadline_ms <= 3000
     assert not request.no_forward
+
+
+def test_wait_may_be_a_member_of_an_enum() -> None:
+    wait: Any = Enum("Wait", {"FAST": "committed"}, type=str)["FAST"]
+    assert admin.propose(b"x", wait=wait).request.propose.wait == pb.ProposeRequest.WAIT_COMMITTED
 
 
 def test_one_connection_serves_many_requests(make: Make, node: Node) -> None:
