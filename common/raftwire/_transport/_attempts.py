@@ -93,9 +93,9 @@ def connect_seconds(left: float, attempts: Attempts | None) -> float:
 
 def checked_timeout(seconds: float, error: type[Exception] = LocalError) -> float:
     """Return a timeout, or 0 for a negative one. Refuse nan, whose deadline would never pass."""
-    if seconds >= 0:
+    if seconds > 0:
         return seconds
-    if seconds < 0:
+    if seconds <= 0:
         return 0.0
     raise error("a timeout is a number of seconds, not nan")
 
@@ -276,7 +276,7 @@ class StreamAttempts:
         self._node = 0
         # The error of a node that was removed, and the deadline for finding another member.
         self._removed: tuple[AdminError, float] | None = None
-        # The latest refusal for lack of a leader; the last attempt may be too short to get it.
+        # The error before the latest pause; the last attempt may be too short to get it again.
         self._cause: AdminError | None = None
         self.delivered()
 
@@ -303,8 +303,21 @@ class StreamAttempts:
     def after(self, error: AdminError, now: float) -> float:
         """Return how long to wait before the next connection, seconds; raise if there is none."""
         if now >= self.deadline:
-            is_silence = error.code in (Code.TIMEOUT, Code.CONNECT)
-            raise self._cause if is_silence and self._cause is not None else error
+            raise self._cause_of(error, now)
+        if (delay := self._delay_after(error, now)) > 0:  # Else another member is tried at once.
+            self._cause = error
+        return delay
+
+    def _cause_of(self, last: AdminError, now: float) -> AdminError:
+        """Return the error with which the timeout ends."""
+        cause = self._cause
+        if cause is None or last.code not in (Code.TIMEOUT, Code.CONNECT):
+            return last
+        # A node holds a request for a while before it reports that there is no leader.
+        is_leaderless = cause.code in (Code.NO_LEADER, Code.NO_QUORUM) and not self._answered
+        return cause if is_leaderless or now - self.tried_at < _RECONNECT_S else last
+
+    def _delay_after(self, error: AdminError, now: float) -> float:
         if error.code == Code.NOT_MEMBER and self._removed is None:
             self._removed = error, now + self._resume_timeout
         if self._removed is not None and now >= self._removed[1]:
@@ -323,8 +336,6 @@ class StreamAttempts:
                 return min(pause, self.deadline - now)
             if ended and now + _RECONNECT_S < self.attempts.deadline:
                 return _RECONNECT_S
-        if error.code in (Code.NO_LEADER, Code.NO_QUORUM):
-            self._cause = error
         return min(self.attempts.after(error, now), self.deadline - now)
 
 

@@ -6,6 +6,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from decimal import Decimal
 from itertools import count
 
 import pytest
@@ -287,6 +288,10 @@ def test_a_node_counts_any_negative_timeout_as_zero(members):
     with pytest.raises(AdminError) as raised:
         members.nodes[1].propose(b"x", timeout=float("-inf"))
     assert raised.value.outcome is Outcome.NOT_APPLIED
+
+
+def test_a_lock_takes_a_zero_of_any_type(client):
+    lock(client, Decimal(0))
 
 
 def test_the_majority_has_gone(members):

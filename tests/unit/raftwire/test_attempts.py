@@ -7,7 +7,13 @@ from typing import Any
 import pytest
 
 from raftwire import admin
-from raftwire._transport._attempts import Attempts, connection_lost
+from raftwire._transport._attempts import (
+    Attempts,
+    StreamAttempts,
+    connection_lost,
+    not_greeted,
+    timed_out,
+)
 from raftwire._transport._socket import cannot_connect
 from raftwire.admin import Call
 from raftwire.errors import AdminError, Code, Outcome
@@ -135,3 +141,56 @@ def test_the_error_of_a_failed_connect(number: int, code: Code, message: str) ->
     assert error.code is code
     assert message in error.message
     assert error.details["socket"] == "/s"
+
+
+NO_MAJORITY = AdminError(Code.NO_QUORUM, "no majority")
+
+
+@pytest.mark.parametrize(
+    ("earlier", "last", "last_seconds", "cause"),
+    [
+        ([NO_MAJORITY], timed_out(READ, 9), 2, "no majority"),
+        ([NO_MAJORITY, unreachable(), unreachable()], not_greeted("/s"), 0, "no majority"),
+        ([NO_MAJORITY, *[unreachable()] * 4], unreachable(), 0, "no such socket"),
+        ([unreachable()] * 4, not_greeted("/s"), 0, "no such socket"),
+        ([unreachable()] * 4, not_greeted("/s"), 2, "does not answer"),
+        ([unreachable()] * 4, timed_out(READ, 9), 2, "no answer"),
+    ],
+    ids=["held", "two are down", "all have gone", "no time to connect", "not greeted", "silent"],
+)
+def test_the_cause_of_a_streams_timeout(
+    earlier: list[AdminError], last: AdminError, last_seconds: float, cause: str
+) -> None:
+    reading = stream_attempts(has_begun=False)
+    for error in earlier:
+        reading.after(error, 0.0)
+    reading.tried_at = reading.deadline - last_seconds
+    with pytest.raises(AdminError, match=cause):
+        reading.after(last, reading.deadline)
+
+
+def test_a_watch_does_not_call_a_node_that_has_ended_suspended() -> None:
+    reading = stream_attempts(has_begun=True)
+    reading.after(unreachable(), 0.0)
+    reading.tried_at = reading.deadline
+    with pytest.raises(AdminError, match="no such socket"):
+        reading.after(not_greeted("/s"), reading.deadline)
+
+
+def test_an_idle_watch_times_out_after_it_has_changed_its_member() -> None:
+    reading = stream_attempts(has_begun=True)
+    reading.after(NO_MAJORITY, 0.0)
+    with pytest.raises(AdminError, match="no answer"):
+        reading.after(timed_out(READ, 9), reading.deadline)
+
+
+def stream_attempts(*, has_begun: bool) -> StreamAttempts:
+    return StreamAttempts(
+        lambda: attempts(READ, sockets=3),
+        resumable=True,
+        has_choice=True,
+        resume_timeout=10,
+        persistent=True,
+        timeout=9,
+        has_begun=has_begun,
+    )
