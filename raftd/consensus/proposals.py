@@ -56,6 +56,7 @@ _BATCH_FORWARDS: Final = 16
 """A leader lets its next batch grow to so many bytes of its own clients, or frames of followers."""
 
 _DATA: Final = attrgetter("data")
+_NOOP: Final = ControlCommand(noop={}).SerializeToString()
 
 _REFUSALS: Final = {
     DropReason.TOO_LARGE: Code.TOO_LARGE,
@@ -520,20 +521,45 @@ class Proposals(AdmittedRequests):
         self._fail(self.waiting.of_earlier_terms(term + 1), error)
 
     def reconnected(self, peer_id: int) -> None:
-        """Give the forwards that a former connection may have lost one more election timeout."""
-        if peer_id == self._raft.leader_id and (doubtful := list(self.waiting.pending)):
-            at = self._loop.time() + self._config.election_timeout
-            self._loop.call_at(at, partial(self._fail_repeatable, doubtful, self._raft.term))
+        """Look for forwards with an idempotency key that a former connection has lost."""
+        if self._raft.leader_id not in (peer_id, 0):  # After a long outage it is forgotten.
+            return
+        pending = self.waiting.pending.values()
+        if keyed := [p.sequence for p in pending if (o := unpack_origin(p.context)) and o.key]:
+            self._probe_later(keyed, self._raft.term, self._config.election_timeout)
 
-    def _fail_repeatable(self, sequences: list[int], term: int) -> None:
-        """Fail those with an idempotency key, so that their clients repeat them in time.
+    def _probe_later(self, sequences: list[int], term: int, seconds: float) -> None:
+        at = self._loop.time() + self._config.election_timeout
+        self._loop.call_at(at, partial(self._probe, sequences, term, seconds))
+
+    def _probe(self, sequences: list[int], term: int, seconds: float) -> None:
+        """Send an empty entry after these forwards: it overtakes only those that were lost.
+
+        One that is merely slow must not fail, because a repetition does not get a long result.
+        """
+
+        def ended(result: Applied | AdminError) -> None:
+            if isinstance(result, AdminError):
+                self._probe_later(sequences, term, 2 * seconds)
+            else:
+                self._fail_lost(sequences, term)
+
+        if doubtful := self._unanswered(sequences, term):
+            seconds = min(seconds, max(each.deadline - each.started for each in doubtful))
+            if self.propose_control(CallbackClient(ended), 0, _NOOP, seconds) is not None:
+                self._fail_lost(sequences, term)  # They may be what overloads this node.
+
+    def _unanswered(self, sequences: list[int], term: int) -> list[Proposal]:
+        """Return those that wait for the leader of ``term``; a later term settles them itself."""
+        found = filter(None, map(self.waiting.pending.get, sequences))
+        return [proposal for proposal in found if proposal.term == term == self._raft.term]
+
+    def _fail_lost(self, sequences: list[int], term: int) -> None:
+        """Fail those that still wait, so that their clients repeat them in time.
 
         This node does not resend them: the refusal of a copy would be taken for "not applied".
         """
-        pending, lost = self.waiting.pending, list[Proposal]()
-        for proposal in filter(None, map(pending.get, sequences)):
-            if proposal.term == term and (origin := unpack_origin(proposal.context)) and origin.key:
-                lost.append(pending.pop(proposal.sequence))
+        lost = [self.waiting.pending.pop(p.sequence) for p in self._unanswered(sequences, term)]
         words = "the connection to the leader broke, and the proposal may have been lost with it"
         hint = "retry with its idempotency key"
         self._fail(lost, AdminError(Code.LEADERSHIP_LOST_UNKNOWN, words, hint=hint))
