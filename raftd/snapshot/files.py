@@ -260,7 +260,7 @@ class SnapshotStore:
         """Called for each file that `remove_damaged` deletes."""
         self.on_undeletable: Callable[[OSError], None] = lambda error: None
         """Called for each file that is of no more use, but cannot be deleted."""
-        self._discarded: set[Path] = set()  # Files that `discard` has had to leave.
+        self._discarded: set[Path] = set()  # Unused files that a later start may use again.
         # Unreadable files. They are left in place for the operator.
         self.damaged: list[Path] = []
         # Ids of partial downloads.
@@ -278,6 +278,7 @@ class SnapshotStore:
                     self.damaged.append(path)
                     continue
                 except (SnapshotRefused, OSError):
+                    self._discarded.add(path)
                     continue  # From a later release, or unreadable now; it can be replaced.
                 if cluster_id in (b"", file.header.cluster_id):
                     self._files[file.id] = file
@@ -420,11 +421,11 @@ class SnapshotStore:
         return self.partial_bytes() if file is None else file.size
 
     def partial_bytes(self) -> int:
-        """Return the size of the partial downloads."""
+        """Return the size of the partial downloads, except those that could not be deleted."""
         total = 0
-        for path in self.directory.glob(f"*{PART}"):
+        for snapshot_id in self._parts.copy():
             with contextlib.suppress(FileNotFoundError):  # A worker thread may delete it.
-                total += path.stat().st_size
+                total += (self.directory / (snapshot_id + PART)).stat().st_size
         return total
 
     def drop(self, snapshot_id: str) -> None:

@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from raftd.snapshot.files import SnapshotStore
 from tests.daemon.soundness.incident import Incident, logged, saved, value_in
 from tests.harness import faulty
 from tests.harness.ctl import on, raftctl
@@ -201,3 +202,25 @@ def test_a_repair_neither_saves_such_a_file_nor_leaves_it_behind():
         path.touch()
         raftctl("repair", "--yes", node=node)
         assert not path.exists()
+
+
+def test_a_repair_deletes_a_file_that_was_unreadable_at_the_start():
+    """After a later start it would pass for a snapshot of the repaired state."""
+    with Incident() as cluster:
+        node = cluster[3]
+        node.customize(DENIES_ACCESS)
+        cluster.start()
+        cluster.outvote(3)
+        damage_snapshot(node, make_unreadable)
+        (path,) = (node.data_dir / "snapshots").iterdir()
+        cluster.restart(3)
+        cluster.settle()
+        raftctl("repair", "--yes", node=node)
+        assert not path.exists()
+
+
+def test_a_part_that_cannot_be_deleted_does_not_count_as_free_space(tmp_path):
+    (tmp_path / "2-1-0123456789abcdef.part" / "obstacle").mkdir(parents=True)
+    files = SnapshotStore(tmp_path)
+    files.drop_obsolete_parts(2)
+    assert files.bytes_present("9-1-0123456789abcdef") == 0
