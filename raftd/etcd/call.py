@@ -131,7 +131,7 @@ class Backend:
         self.long_reads: defaultdict[Account, deque[EtcdCall]] = defaultdict(deque)
         """The long reads of each client; the first `LONG_READS_MAX` run, the others wait."""
         self._watch_places: WeakKeyDictionary[Account, asyncio.Semaphore] = WeakKeyDictionary()
-        self._view = self.member.consensus.cluster
+        self.view = self.member.consensus.cluster
         self._cluster_id = int.from_bytes(self.member.identity.cluster_id[:8])
         self._timer: Timer | None = None
         service.availability.listeners.add(self._availability_changed)
@@ -148,7 +148,7 @@ class Backend:
 
     def header(self, revision: int) -> Header:
         """Return the header of a response; ``revision`` 0: the newest."""
-        view = self._view
+        view = self.view
         return self._cluster_id, view.id, revision or self.machine.revision, view.term
 
     def stamp(self, header: pb.ResponseHeader, revision: int = 0) -> None:
@@ -215,6 +215,7 @@ class EtcdCall(Caller):
     _request: Request | None = None  # The one that the node is serving; None for a read.
     _asked_at = 0.0
     _authorized = False  # It has passed the gate, so it may be answered.
+    _shows_data = False  # It reads the state, or has a command's result.
     _long_read: Steps[Message] | None = None
     _own_tasks: "set[asyncio.Task[None]] | None" = None
 
@@ -245,6 +246,8 @@ class EtcdCall(Caller):
         if self.gone:
             return
         try:
+            if self._shows_data and self.backend.view.outvoted_at:  # It may have waited for long.
+                raise self.backend.view.outvoted_error(Outcome.UNKNOWN)
             if not (costly or self.account.limited):
                 work(*arguments)  # Measuring a short step would take as long as the step.
             elif pause := self.account.pause():
@@ -310,6 +313,7 @@ class EtcdCall(Caller):
         """Have the cluster apply a command, and continue with its result."""
         request = self.request()
         request.propose.data = command.SerializeToString()
+        self._shows_data = True
         self._serve(request, then)
 
     def read(
@@ -322,6 +326,7 @@ class EtcdCall(Caller):
         """
         for request in requests or [Request(read_index={})]:
             self.authorize(request)
+        self._shows_data = True
         consensus = self.backend.member.consensus
         if stale and (removed := removed_error(self.backend.member)) is not None:
             raise removed

@@ -1,9 +1,10 @@
-"""A watch that is open gets no change from the moment at which its member is outvoted."""
+"""A watch or a read that has begun gets no data from the moment at which its member is outvoted."""
 
 import asyncio
 
 import pytest
 
+from raftd.etcd.call import LONG_READS_MAX
 from raftd.service.changes import ChangeReader
 from raftwire import AdminError, Code
 from raftwire.proto.kv_pb2 import KvWatch
@@ -26,3 +27,18 @@ def test_unread_changes_are_withheld(short_dir):
                 assert refusal.value.code == Code.OUTVOTED
 
     asyncio.run(watch())
+
+
+@pytest.mark.parametrize("serializable", [False, True])
+def test_long_reads_end_whether_they_run_or_wait(short_dir, serializable):
+    async def read():
+        async with node_in_this_loop(short_dir, fsync="unsafe-never") as port:
+            await port.fill(5000)
+            wanted = {"key": b64("k"), "range_end": b64("l"), "serializable": serializable}
+            replies = [port.begin("kv/range", wanted)[1] for _ in range(4 * LONG_READS_MAX)]
+            _, waiting = await asyncio.wait(replies, return_when=asyncio.FIRST_COMPLETED)
+            port.backend.member.consensus.set_outvoted(1)
+            assert {answer.status for answer in await asyncio.gather(*waiting)} == {503}
+            assert not port.backend.long_reads
+
+    asyncio.run(read())
