@@ -327,6 +327,11 @@ class Witnesses:
         own = self.standing.outvoted_at
         return found | {self._node.id: own} if own else found
 
+    def is_older(self, member: int) -> bool:
+        """Return whether a member is known to run a release that outvotes nobody."""
+        witness = self._witnesses.get(member, _Witness())
+        return bool(witness.digests) and not witness.testifies
+
     def is_contained(self, member: int) -> bool:
         """Return whether a member itself knows that it is outvoted."""
         if member == self._node.id:

@@ -37,7 +37,12 @@ class SoundnessService(HandlerGroup):
         if self._view.outvoted_at:  # It can append nothing, and is handing over.
             await node.until(lambda: not node.is_leader, node.loop.time() + seconds_of(request) / 2)
         if not node.is_leader:
-            return await self._service.relay(caller, request)
+            response = await self._service.relay(caller, request)
+            rows = response.verify.rows[:]
+            # The first is the leader's. One of an earlier release does not say who is outvoted.
+            if rows and not response.verify.ok and self._member.witnesses.is_older(rows[0].id):
+                return await self._judge(response.verify.index, rows, deadline)
+            return response
         # Every member records its hash at the same entry.
         command = ControlCommand(verify_at=VerifyAt(nonce=os.urandom(8)))
         applied = await node.proposals.control(command, seconds_of(request))
@@ -59,6 +64,9 @@ class SoundnessService(HandlerGroup):
                 rows.append(
                     pb.VerifyRow(id=peer_id, index=index, hash=row.hash, outvoted=row.outvoted)
                 )
+        return await self._judge(index, rows, deadline)
+
+    async def _judge(self, index: int, rows: list[pb.VerifyRow], deadline: float) -> pb.VerifyReply:
         facts, witnesses = self._view.facts(), self._member.witnesses
         sources = {row.id: witnesses.sources_of(row.id) for row in rows}
         # A member's answer is newer than its last report, which may be from before its repair.

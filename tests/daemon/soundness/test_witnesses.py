@@ -378,12 +378,14 @@ def test_a_member_that_verify_has_found_to_differ_serves_nothing():
             cluster.check_sound(balance=str(number))
 
 
-def test_verify_says_that_a_wrong_member_of_0_3_0_still_serves():
+@pytest.mark.parametrize("leader", [1, 3])
+def test_verify_says_that_a_wrong_member_of_0_3_0_still_serves(leader):
     with Incident(releases=[TODAY, FOURTH, TODAY]) as cluster:
         cluster.start()
         cluster.lead(1)
         cluster.spoil(3)
         cluster[3].restart_as(FOURTH)
+        cluster.lead(leader)
         cluster[2].restart_as(TODAY)
         cluster.settle()
         wait_for("the majority", lambda: "is outvoted" in reasons(cluster[1]))
