@@ -141,8 +141,12 @@ async def _burst(command, count, deleted, folder, scale):
         return longest
 
 
-async def revoke_among_large_values(folder, scale, gauge=time.thread_time, size=MIB):
-    """Return the costliest round of revoking small keys that share their blocks with megabytes."""
+REVOCATION = kv.lease_revoke(1)
+SINGLE_PUTS = kv.txn(success=[kv.put(_key(n), b"") for n in range(990)])
+
+
+async def among_large_values(command, folder, scale, gauge=time.thread_time, size=MIB):
+    """Return the costliest round of a command on keys that share their blocks with megabytes."""
     async with Nodes(folder, max_entry_bytes="4MiB") as nodes:
         await nodes.apply([kv.lease_grant(1, 100_000)])
         for first in range(0, int(10_000 * scale), 50):
@@ -151,7 +155,7 @@ async def revoke_among_large_values(folder, scale, gauge=time.thread_time, size=
             await nodes.apply([kv.txn(success=[*small, large])])
         await nodes.restart()
         with Rounds(gauge) as rounds:
-            await nodes.apply([kv.lease_revoke(1)])
+            await nodes.apply([command])
         return rounds.most
 
 
@@ -190,7 +194,8 @@ CASES = {
     "20 ranges of 20,000 keys": partial(
         _burst, kv.txn(success=[kv.look("jobs/", _key(20_000))]), 20, False
     ),
-    "a revocation of 10,000 keys among 200 large values": revoke_among_large_values,
+    "a revocation of 10,000 keys among 200 large values": partial(among_large_values, REVOCATION),
+    "a transaction of 990 keys among large values": partial(among_large_values, SINGLE_PUTS),
     "a snapshot of 1,000,000 keys with 100,000 leases": lambda folder, scale: install_snapshot(
         folder, int(1_000_000 * scale), int(100_000 * scale)
     ),

@@ -16,6 +16,9 @@ _KEYS_MAX: Final = 4
 _KEY_BYTES_MAX: Final = 256
 """The keys of a lease are kept in memory until they exceed one of these, all together."""
 
+_LOOKUP_BYTES: Final = STEP_BYTES // 32
+"""What a lookup counts in a step of loading, beside its record: it may read a large neighbour."""
+
 
 class LeasedKeys:
     """The keys that have a lease.
@@ -38,7 +41,7 @@ class LeasedKeys:
                 self._add(lease, key)
                 if key.endswith(claim_key(b"", lease)) and (record := reader.get(KEY + key)):
                     self.claims.add(key, lease, record)
-                    if (size := size + len(record)) >= STEP_BYTES:
+                    if (size := size + _LOOKUP_BYTES + len(record)) >= STEP_BYTES:
                         size = 0
                         yield
             yield

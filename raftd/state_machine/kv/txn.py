@@ -4,7 +4,9 @@ A transaction collects its changes in memory and writes them at its end, so one 
 any step has changed nothing. A put or a delete by itself is a transaction of one command.
 """
 
+import math
 import operator
+import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from itertools import islice
@@ -52,6 +54,7 @@ from raftd.state_machine.kv.revisions import (
     scan,
 )
 from raftd.state_machine.kv.scans import Scans, Source
+from raftd.state_machine.write_buffer import WriteBuffer
 from raftd.storage.cluster_settings import BOUNDED_SCANS_VERSION
 from raftwire.limits import MIB
 from raftwire.proto import kv_pb2 as pb
@@ -84,6 +87,10 @@ together: deleting must free space, also on a full disk."""
 
 _ENCODING_BYTES: Final = 16
 """An upper bound on the encoding overhead of one pair in an answer."""
+
+_TIMED_COMMANDS: Final = 32
+_SLOW_SECONDS: Final = 0.006
+"""If so many commands take longer, each may be reading the same large neighbour of its key."""
 
 _RELATIONS: Final = {
     pb.KvCompare.EQUAL: operator.eq,
@@ -120,6 +127,8 @@ def satisfies(compare: pb.KvCompare) -> Callable[[bytes | None], bool]:
 
 class Transaction:
     """One command, with its nested commands; `run` it, then `commit`."""
+
+    _timed_at = math.inf
 
     def __init__(
         self, store: Store, context: ApplyContext, meter: work.Meter, scope: bytes = b""
@@ -390,7 +399,14 @@ class Transaction:
         self._commands += 1
         if self._commands > TXN_COMMANDS_MAX:
             raise too_many_operations()
+        if not self._commands % _TIMED_COMMANDS:
+            self._widen_cache_if_slow()
         self._meter.add(work.OPERATION)
+
+    def _widen_cache_if_slow(self) -> None:
+        before, self._timed_at = self._timed_at, time.thread_time()
+        if self._timed_at - before > _SLOW_SECONDS and isinstance(self._context, WriteBuffer):
+            self._context.widen_cache()
 
     def _get_stored(self, stored: bytes) -> bytes:
         """Return the record of a key as it was before the transaction; empty: none."""
