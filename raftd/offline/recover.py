@@ -273,7 +273,14 @@ def make_plan(
 
 
 def _unless_stuck(reports: Sequence[Report]) -> Iterable[str]:
-    """Yield advice for an only old voter whose lost entries may be on nodes that cannot lead."""
+    """Yield advice for the cases in which a surviving majority may still elect no leader."""
+    applied = max(report.applied for report in reports)
+    if changes := [i for one in reports for i in one.conf_unapplied if i > applied]:
+        yield (
+            f"but the membership change in entry {min(changes)} may need other nodes: if the"
+            " survivors elect no leader, follow the advice of `raftctl health`"
+        )
+    # The lost entries of an only old voter may be on nodes that cannot lead.
     for report in reports:
         is_only_voter = (report.voters_outgoing or report.voters) == [report.node_id]
         is_growing = bool(report.voters_outgoing or report.later_voters or report.conf_unapplied)

@@ -401,3 +401,10 @@ def test_the_report_of_a_learner_does_not_hide_a_lost_growth(applied: int) -> No
     torn = report(1, incomplete=True, later_voters=[1, 2, 3], **of(1))
     made = plan(report(4, applied=applied, **of(1)), torn)
     assert (made.lost, made.may_lose) == ([2, 3], True)
+
+
+@pytest.mark.parametrize("incomplete", [False, True])
+def test_a_refusal_names_an_unapplied_change_that_may_need_lost_nodes(incomplete: bool) -> None:
+    survivors = [replace(report(k, incomplete=incomplete), conf_unapplied=[95]) for k in (1, 2, 3)]
+    with pytest.raises(RecoveryRefused, match=r"entry 95 .* elect no leader, .*raftctl health"):
+        plan(*survivors)
