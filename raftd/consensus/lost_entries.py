@@ -20,7 +20,7 @@ with old copies of their data count the terms again, so entries of equal terms a
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
@@ -83,6 +83,7 @@ class LostEntries:
         # While this log is incomplete: where the peers' logs end, and the voters that they report.
         self._ends: dict[int, _Place] = {}
         self._voters_of: dict[int, set[int]] = {}
+        self._last_entries: dict[int, _Place] = {}  # As members report them, also if complete.
         # The latest unapplied Rollback that a peer has reported, and the end in that report.
         self._rollback = _Place(0, 0), _Place(0, 0)
         # While it is incomplete: the last heartbeat's term, and the commit index that it claims.
@@ -203,6 +204,11 @@ class LostEntries:
         rivals = filter(self._cluster.reachable, self._raft.prs.configuration.voters)
         return own < self._enough and any(self._ends.get(rival, own) > own for rival in rivals)
 
+    def longest_first(self, members: Iterable[int]) -> list[int]:
+        """Sort members by the ends of their logs; an unknown one counts as equal to this log."""
+        own = self._place(self._raft.raft_log.last_index())
+        return sorted(members, key=lambda member: self._last_entries.get(member, own), reverse=True)
+
     def risks_writes(self, term: int) -> bool:
         """Return whether finishing a peer's Rollback of ``term`` here could discard lost writes."""
         if not self.aborts_alone():
@@ -273,6 +279,8 @@ class LostEntries:
         # The election does not wait for a learner, so its copy may still be replaced.
         if report.growth_term and self._context.id in report.voters:
             self._commit_growth(peer_id, _Place(report.growth_term, report.growth_index))
+        if peer_id in self._raft.prs.progress:
+            self._last_entries[peer_id] = _Place(report.term, report.index)
         if self._has_space_for(peer_id):
             self._ends[peer_id] = self._reported_end(report)
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])

@@ -22,6 +22,16 @@ _REPORT_ELECTIONS: Final = 2
 """Election timeouts in which the running peers connect, and report where their logs end."""
 
 
+def campaign_order(node: RaftLoop, old: Collection[int], *, with_own: bool) -> list[int]:
+    """Return the connected old voters, best first: a lost campaign takes six election timeouts."""
+    others = [peer for peer in sorted(old) if peer != node.id and node.cluster.reachable(peer)]
+    order = node.lost_entries.longest_first([node.id, *others] if with_own else others)
+    # A peer may have just frozen, so this node begins if a majority could vote for it.
+    if with_own and len(order) - order.index(node.id) >= majority(len(old)):
+        order.sort(key=lambda voter: voter != node.id)
+    return order
+
+
 async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float) -> None:
     """Campaign until there is a leader, or the change has ended; AdminError if there is none."""
     await _require_no_longer_log(node, deadline)

@@ -78,3 +78,20 @@ def test_an_abort_spends_little_time_on_torn_logs_that_cannot_be_elected(cluster
     run.mend_all(but=[6])
     run.wait(2000.0)
     assert done(run, at, seconds=seconds, kind=Change.ABORT).after.voters == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("at", [1, 2])
+def test_an_abort_begins_with_a_log_that_can_be_elected(cluster, at):
+    run = cluster(5)
+    done(run, 1, kind=Change.BEGIN, voters=[5, 6], addrs={6: "host6"})
+    run.world.nodes[1].engine.hand_over(5)
+    run.wait(2000.0)
+    seconds = 7 * run.world.nodes[5].engine.election_timeout
+    run.kill(1)
+    run.kill(2)
+    assert run.serves(5000.0)
+    for node_id in 3, 4, 5, 6:
+        run.kill(node_id)
+    run.mend_all(but=[6])
+    run.wait(2000.0)
+    assert done(run, at, seconds=seconds, kind=Change.ABORT).after.voters == [1, 2, 3, 4, 5]

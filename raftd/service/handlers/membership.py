@@ -12,6 +12,7 @@ from raftd.consensus.facts import MemberStatus
 from raftd.consensus.health import outvoted_reason
 from raftd.consensus.pending import FutureClient
 from raftd.membership.change import error_of
+from raftd.membership.rollback import campaign_order
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import HandlerGroup
 from raftwire.admin import Request, error_from_message
@@ -189,13 +190,12 @@ class MembershipService(HandlerGroup):
         node = self._node
         state = self._view.members.to_conf_state()
         old = state.voters_outgoing or state.voters
-        others = [peer for peer in sorted(old) if peer != node.id and node.cluster.reachable(peer)]
         eligible = node.id in old and failure.code != Code.CAMPAIGN_LOST
         request = Request(id=1, no_forward=True)
         request.member_change.CopyFrom(change)
         request.member_change.campaign = True
         refusals: dict[int, str] = {}
-        for peer_id in [node.id, *others] if eligible else others:
+        for peer_id in campaign_order(node, old, with_own=eligible):
             left = end - self._node.loop.time()
             if left <= 0:
                 break
