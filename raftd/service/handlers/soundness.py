@@ -38,9 +38,11 @@ class SoundnessService(HandlerGroup):
             await node.until(lambda: not node.is_leader, node.loop.time() + seconds_of(request) / 2)
         if not node.is_leader:
             response = await self._service.relay(caller, request)
-            rows = response.verify.rows[:]
+            rows, witnesses = response.verify.rows[:], self._member.witnesses
             # The first is the leader's. One of an earlier release does not say who is outvoted.
-            if rows and not response.verify.ok and self._member.witnesses.is_older(rows[0].id):
+            if rows and witnesses.is_older(rows[0].id):
+                for row in rows:
+                    row.outvoted = witnesses.is_contained(row.id)
                 return await self._judge(response.verify.index, rows, deadline)
             return response
         # Every member records its hash at the same entry.

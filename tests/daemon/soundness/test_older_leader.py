@@ -1,0 +1,21 @@
+"""A leader of 0.3.0 passes on the members' hashes, but not who is outvoted."""
+
+from tests.daemon.soundness.incident import Incident, is_withheld
+from tests.harness.ctl import raftctl
+from tests.releases import FOURTH
+
+
+def test_verify_names_the_outvoted_member_whatever_its_hash():
+    with Incident(3, "--max-cluster-version", "3") as cluster:
+        cluster.start()
+        cluster.lead(2)
+        cluster.outvote(3)
+        cluster[1].restart_as(FOURTH)
+        cluster.lead(1)
+        assert "node 3 is outvoted" in raftctl("verify", node=cluster[2], expect=9)["message"]
+        cluster[3].kill()
+        cluster.go_on_without_the_log(1, 2)
+        cluster[3].start()
+        cluster.catch_up()
+        assert is_withheld(cluster[3])
+        assert "node 3 is outvoted" in raftctl("verify", node=cluster[2], expect=9)["message"]
