@@ -133,6 +133,7 @@ class ClusterView:
         self.comparisons: Comparisons | None = None
         self.lacking_code: Callable[[], Mapping[int, str]] = dict  # See `raftd.duties.versions`.
         self.outvoted_at = 0  # An index at which a majority has contradicted this node; 0: none.
+        self.times_outvoted = 0  # Since its start.
         self.future_voters: Collection[int] = ()  # The nodes that a recorded change makes voters.
         self._linked: set[int] = set()
         self._doubts_leader_until = 0.0  # It has failed a request that gave it enough time.

@@ -249,6 +249,7 @@ class RaftLoop(NodeContext):
         """A majority has contradicted this node's state at ``index``; with 0, it serves again."""
         self.cluster.outvoted_at = index
         if index:
+            self.cluster.times_outvoted += 1
             self.proposals.withhold()
             self.reads.withhold()
             self._give_up_leadership()

@@ -68,7 +68,8 @@ class RemainingDeletes:
                     f"partial delete: at least {self._deleted} keys were deleted, and others may"
                     f" remain; repeat the request to delete them; it failed with: {error.text}"
                 )
-                self._call.later(self._call.fail, EtcdError(Status.UNKNOWN, text, error.reason))
+                # At once: on an outvoted member, a later step would replace the error.
+                self._call.fail(EtcdError(Status.UNKNOWN, text, error.reason))
                 return
             result = kv.KvResult()  # The leader, or another client, has ended the lease.
         self.after(result)

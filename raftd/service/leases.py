@@ -93,6 +93,8 @@ class LeaseRequest:
         if isinstance(read, AdminError):
             self._answer(read)
             return
+        if member.consensus.cluster.outvoted_at:  # It leads until it has handed over.
+            raise member.consensus.cluster.outvoted_error()
         if member.consensus.leading_term != term:
             raise self._service.not_leader()
         own = self._service.gate.own_leases(self._caller.user, wanted.ids[:])

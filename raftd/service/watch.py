@@ -47,6 +47,7 @@ class WatchService(HandlerGroup):
         pacer, watch = ProgressPacer(self._member), request.watch.data
         confirmed = False
         span: Span | None = None
+        times_outvoted = self._view.times_outvoted
         while True:
             try:
                 page = self._service.pages.read(request.state_machine, watch, position)
@@ -71,6 +72,7 @@ class WatchService(HandlerGroup):
                 del page  # It may be large, and the client slow.
                 while replies:
                     yield replies.pop(0)
+                    require_still_sound(self._member, times_outvoted)
                 if more or not isinstance(machine, KvMachine):
                     await asyncio.sleep(0)
                     continue
@@ -112,9 +114,26 @@ def _fragments(reply: pb.WatchReply) -> list[pb.WatchReply]:
 
 
 def require_sound(member: Member) -> None:
-    """End a stream whose member has been outvoted since it began."""
+    """End a request whose member has been outvoted since it began."""
     if member.consensus.cluster.outvoted_at:
         raise member.consensus.cluster.outvoted_error()
+
+
+def require_still_sound(member: Member, times_outvoted: int) -> None:
+    """Like `require_sound`, for a stream: it may wait for its client until after the repair.
+
+    Args:
+        times_outvoted: `ClusterView.times_outvoted` when the stream began.
+    """
+    view = member.consensus.cluster
+    if view.outvoted_at:
+        raise view.outvoted_error()
+    if view.times_outvoted != times_outvoted:
+        raise AdminError(
+            Code.OUTVOTED,
+            f"node {view.id} was outvoted during this request, and has been repaired since",
+            hint="discard the data received so far, and repeat the request",
+        )
 
 
 def removed_error(member: Member) -> AdminError | None:

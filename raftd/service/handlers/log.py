@@ -17,7 +17,7 @@ from raftd.service.watch import (
     caught_up,
     compacted_error,
     removed_error,
-    require_sound,
+    require_still_sound,
     wait_for_data,
 )
 from raftd.state_machine.applier import Applier
@@ -79,7 +79,7 @@ class LogService(HandlerGroup):
         waits = not read.follow or (read.last and not self._service.precedes_cluster)
         if waits and not (read.uncommitted or self._view.has_data):
             await wait_for_data(self._service, request)
-        entries = _source(self._member, request)
+        entries, times_outvoted = _source(self._member, request), self._view.times_outvoted
 
         def end() -> int:
             return min(entries.end(), read.to_index) if read.to_index else entries.end()
@@ -91,8 +91,10 @@ class LogService(HandlerGroup):
         pacer = ProgressPacer(self._member)
         # Entries that are not committed may be replaced by fewer.
         confirmed = not read.follow or read.uncommitted
-        while left > 0:
-            require_sound(self._member)
+        while True:
+            require_still_sound(self._member, times_outvoted)
+            if not left:
+                return
             if position > entries.end() and not confirmed:
                 confirmed = await caught_up(self._service, request)
                 if confirmed and position > entries.end():

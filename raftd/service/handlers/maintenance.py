@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 from raftd.consensus.health import why_not_serving
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import HandlerGroup
-from raftd.service.watch import require_sound
+from raftd.service.watch import require_sound, require_still_sound
 from raftd.snapshot.snapshots import info_of
 from raftd.state_machine.applier import ApplyOutcome
 from raftd.state_machine.hosted import read_refusal
@@ -40,6 +40,7 @@ class DataService(HandlerGroup):
 
     async def _outcome(self, caller: Caller, request: Request) -> Message:
         await self._service.linearize(request)
+        require_sound(self._member)
         applier = self._member.applier
         key = request.outcome.key.encode()
         record = applier.sessions.lookup(key)
@@ -94,7 +95,7 @@ class DataService(HandlerGroup):
         if restored is not None and restored.begun and restored.timeline is not None:
             info.timeline.id, info.timeline.index = restored.timeline.id, restored.timeline.index
             info.timeline.origin, info.timeline.above = restored.origin, restored.above
-        digest = hashlib.sha256()
+        digest, times_outvoted = hashlib.sha256(), self._view.times_outvoted
         # Open from here on: it stays readable when a newer one takes its place.
         with self._disk_advice(), self._member.snapshots.files.open(file) as source:
             if not forced:
@@ -102,13 +103,13 @@ class DataService(HandlerGroup):
             yield pb.SnapshotSaveReply(snapshot=info, stale=stale)
             offset = 0
             while offset < file.size:
-                if not info.outvoted:
-                    require_sound(self._member)
                 data = self._member.snapshots.files.read_chunk(file, source, _CHUNK_BYTES)
                 yield pb.SnapshotSaveReply(offset=offset, data=data, crc32=zlib.crc32(data))
                 offset += len(data)
                 digest.update(data)
                 await asyncio.sleep(0)
+                if not info.outvoted:  # Also after the last chunk, which has not been sent yet.
+                    require_still_sound(self._member, times_outvoted)
         if digest.digest() != file.sha256:
             # The client sees it too, and gets a new file at its next attempt.
             self._member.snapshots.files.remove_damaged(file)
