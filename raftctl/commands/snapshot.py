@@ -129,7 +129,7 @@ def save(
     former = None if discard_history else read_former(path)
     with new_file(path) as stream:
         # A nightly job has --force, and must not put wrong data in the place of a sound backup.
-        may_be_wrong = force and (discard_history or not path.exists())
+        may_be_wrong = force and not path.exists()
         info = _fetch(session, stream, stale=stale, outvoted=may_be_wrong)
         if info.differs_from and former is not None:
             raise CtlError(

@@ -192,7 +192,8 @@ def test_a_backup_leaves_it_only_by_force_and_to_a_new_file(cluster, short_dir):
     night, evidence = short_dir / "night", short_dir / "evidence"
     assert not raftctl("snapshot", "save", night, node=cluster[1])["outvoted"]
     before = night.read_bytes()
-    for words in ([evidence], ["--stale", evidence], ["--force", night]):
+    replacing = (["--force", night], ["--force", "--discard-history", night])
+    for words in ([evidence], ["--stale", evidence], *replacing):
         error = raftctl("snapshot", "save", *words, node=cluster[3], expect=9)
         assert error["code"] == "OUTVOTED"
     assert on(cluster[3], "snapshot", "save", "-").out == ""
