@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import shlex
 import subprocess
 import sys
 from collections.abc import Callable, Mapping
@@ -36,7 +37,7 @@ def start_line(node_id: int, data_dir: str, peers: Mapping[int, str]) -> str:
     if data_dir == f"/var/lib/raftd/{node_id}/data":
         return f"systemctl start raftd@{node_id}"
     listed = ",".join(f"{node}={peers[node]}" for node in sorted(peers))
-    return f"raftd --id {node_id} --data-dir {data_dir} --peers {listed}"
+    return f"raftd --id {node_id} --data-dir {shlex.quote(data_dir)} --peers {listed}"
 
 
 def run_tool(

@@ -196,8 +196,8 @@ REPLACE: Final = (
     "run `raftctl member replace OLD NEW=HOST:PORT`"
 )
 _RECOVER: Final = (
-    "otherwise stop all nodes, on each run `raftctl recover collect --data-dir DIR --out ID.json`, "
-    "and then `raftctl recover plan *.json --out plan.json`"
+    "otherwise stop all nodes, on each run `raftctl recover collect --data-dir DIR --out "
+    "ID.report`, and then `raftctl recover plan *.report --out plan.json`"
 )
 
 SORT_OUT: Final = in_lines(_COMPARE, REPLACE, _RECOVER)

@@ -9,6 +9,7 @@ import errno
 import json
 import os
 import re
+import shlex
 import time
 from pathlib import Path
 from typing import Final
@@ -87,7 +88,8 @@ def refuse_damaged(data_dir: Path) -> None:
         raise CorruptionError(
             f"the data in {data_dir} was found damaged ({found})",
             in_lines(
-                f"if the disk has been repaired, `raftctl offline check --data-dir {data_dir}`"
+                "if the disk has been repaired, `raftctl offline check --data-dir"
+                f" {shlex.quote(str(data_dir))}`"
                 " reads all of it and clears this verdict",
                 UNUSABLE,
             ),
