@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import random
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, majority
@@ -22,13 +22,30 @@ _REPORT_ELECTIONS: Final = 2
 """Election timeouts in which the running peers connect, and report where their logs end."""
 
 
-def campaign_order(node: RaftLoop, old: Collection[int], *, with_own: bool) -> list[int]:
-    """Return the connected old voters, best first: a lost campaign takes six election timeouts."""
-    others = [peer for peer in sorted(old) if peer != node.id and node.cluster.reachable(peer)]
-    order = node.lost_entries.longest_first([node.id, *others] if with_own else others)
-    # A peer may have just frozen, so this node begins if a majority could vote for it.
-    if with_own and len(order) - order.index(node.id) >= majority(len(old)):
-        order.sort(key=lambda voter: voter != node.id)
+def campaign_order(node: RaftLoop, old: Collection[int], *, with_own: bool) -> Iterator[int]:
+    """Yield the connected old voters, and begin again whenever a further one has connected."""
+    seen: set[int] = set()
+    order = [node.id] if with_own else []
+    while True:
+        others = [peer for peer in sorted(old) if peer != node.id and node.cluster.reachable(peer)]
+        if not seen.issuperset(others):
+            seen.update(others)
+            order = _best_first(node, [node.id, *others] if with_own else others, len(old))
+        if not order:
+            return
+        yield order.pop(0)
+        with_own = node.id in old  # A lost campaign may have lacked only the next one's vote.
+
+
+def _best_first(node: RaftLoop, candidates: list[int], voters: int) -> list[int]:
+    """Sort candidates by their chances: a lost campaign takes six election timeouts."""
+    order = node.lost_entries.longest_first(candidates)
+    if node.id in order:
+        # An incomplete log votes for the longest one only.
+        supporters = {*order[order.index(node.id) :]} - node.cluster.incomplete
+        # A peer may have just frozen, so this node begins if a majority could vote for it.
+        if len(supporters) >= majority(voters):
+            order.sort(key=lambda voter: voter != node.id)
     return order
 
 

@@ -95,3 +95,39 @@ def test_an_abort_begins_with_a_log_that_can_be_elected(cluster, at):
     run.mend_all(but=[6])
     run.wait(2000.0)
     assert done(run, at, seconds=seconds, kind=Change.ABORT).after.voters == [1, 2, 3, 4, 5]
+
+
+def stop_joint_cluster(cluster, voters, lagging, torn=()):
+    """Cut the power of a cluster that needs node 6, after a write that ``lagging`` have missed."""
+    run = cluster(voters)
+    done(run, 1, kind=Change.BEGIN, voters=[3, 6], addrs={6: "host6"})
+    run.world.nodes[1].engine.hand_over(3)
+    run.wait(2000.0)
+    timeout = run.world.nodes[3].engine.election_timeout
+    for node_id in lagging:
+        cut_power(run, run.world.nodes[node_id], KEEP_ALL, torn=node_id in torn)
+    run.serves(50.0)
+    for node_id in sorted({*range(1, voters + 1), 6} - {*lagging}):
+        run.kill(node_id)
+    return run, timeout
+
+
+def test_an_abort_expects_no_vote_of_a_torn_log_for_a_shorter_one(cluster):
+    run, timeout = stop_joint_cluster(cluster, 3, lagging=[1, 2], torn=[2])
+    run.mend_all(but=[6])
+    run.wait(2000.0)
+    assert done(run, 1, seconds=7 * timeout, kind=Change.ABORT).after.voters == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("voters", "at", "running", "late", "elections"),
+    [(3, 1, {1}, 3, 5), (5, 3, {1, 3}, 2, 11)],
+    ids=["it has the longest log", "the longest log has lost without it"],
+)
+def test_an_abort_uses_a_voter_that_starts_meanwhile(cluster, voters, at, running, late, elections):
+    run, timeout = stop_joint_cluster(cluster, voters, lagging=[1, 2])
+    run.mend_all(but={*range(1, 7)} - running)
+    run.wait(2000.0)
+    loop = run.world.nodes[at].engine.loop
+    loop.call_at(loop.time() + elections * timeout, lambda: run.world.start(late))
+    assert len(done(run, at, seconds=30 * timeout, kind=Change.ABORT).after.voters) == voters
