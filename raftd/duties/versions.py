@@ -15,13 +15,14 @@ from raftd.consensus.pending import HOLD_ELECTIONS, CallbackClient
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.catalog import Features, features_of
 from raftd.state_machine.hosted import HostedMachine
+from raftd.state_machine.interface import CannotApply
 from raftd.state_machine.registry import BUILT_IN
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX, NAMED_MACHINES_VERSION
 from raftd.version import __version__
 from raftwire.errors import AdminError, Code, in_lines
-from raftwire.limits import MEMBERS_MAX
+from raftwire.limits import KIB, MEMBERS_MAX, PEER_FRAME_BYTES_MAX
 from raftwire.peer import ControlCommand
-from raftwire.proto.peer_pb2 import MachineSupport, Support
+from raftwire.proto.peer_pb2 import MachineSupport, MemberSupport, Support
 
 _TIMEOUT_SECONDS: Final = 10.0
 
@@ -29,6 +30,12 @@ _REMEMBERED_SECONDS: Final = 60.0
 """How long health names a member whose code has made a node refuse a command."""
 
 _TEXT_MAX: Final = 300
+
+_HEADER_BYTES: Final = 20
+"""Enough for the id of a member and the lengths around its features."""
+
+FEATURES_BYTES_MAX: Final = PEER_FRAME_BYTES_MAX - 128 * KIB
+"""The features of one member, which share a frame with its status report."""
 
 _SUPPORT_BYTES: Final = 1024 * 1024
 """Beyond this, the features of further members go into the next entry, which must fit a frame."""
@@ -52,11 +59,9 @@ class Versions:
         self._wall_ms = wall_ms
         self._applier = applier
         self._announced: dict[int, MemberVersion] = {}
-        self._features: Features = {
-            name: frozenset(getattr(hosted.machine, "features", tuple)())
-            for name, hosted in applier.hosted.items()
-            if name not in BUILT_IN
-        }
+        self._features = self._own_features()
+        self._support = Support()
+        self._announces: object = None  # The parts of it that can change.
         # By node: what it has lacked for a command or as a newcomer, its features then, and when.
         self._lacked: dict[int, tuple[str, Features | None, float]] = {}
         self._reported: dict[int, dict[int, str]] = {}  # The same, as each member has announced it.
@@ -71,18 +76,44 @@ class Versions:
         """The cluster version as of the last applied entry."""
         return self._applier.settings.cluster_version
 
+    @property
+    def entry_bytes_max(self) -> int:
+        """The size of the largest command that this node can propose."""
+        return min(self._node.config.max_entry_bytes, self._node.config.max_pending_bytes)
+
     # --- announcements ------------------------------------------------------------------------
 
+    def _own_features(self) -> Features:
+        """Return the features to announce; CannotApply if this node cannot serve with them."""
+        node, hosted = self._node, self._applier.hosted
+        machines = {name: each.machine for name, each in hosted.items() if name not in BUILT_IN}
+        features = {}
+        for name, machine in machines.items():
+            getattr(machine, "_raftd_check_size", lambda _: None)(self.entry_bytes_max)
+            features[name] = frozenset(getattr(machine, "features", tuple)())
+        if why := _excess(features):
+            for name, machine in machines.items():
+                if fewer := getattr(machine, "_raftd_fewer_features", None):
+                    features[name] = fewer(why)
+            if (still := _excess(features)) and {*node.raft.prs.ids()} != {node.id}:
+                raise CannotApply(still)
+            node.log.warning("changes of classes are not checked", reason=why)
+        return features_of(_machines(features))
+
     def own(self) -> Support:
-        """Build this node's announcement."""
+        """Return this node's announcement: the same object until it changes."""
         mine = self.of(self._node.id)
-        return Support(
-            version=mine.software,
-            cluster_version_max=mine.supported,
-            cluster_version_allowed=mine.allowed,
-            machines=_machines(self._features),
-            lacking={k: what for k, what in self._recently_lacked().items() if k in self.members()},
-        )
+        lacking = {k: what for k, what in self._recently_lacked().items() if k in self.members()}
+        if self._announces != (mine.allowed, lacking):
+            self._announces = mine.allowed, lacking
+            self._support = Support(
+                version=mine.software,
+                cluster_version_max=mine.supported,
+                cluster_version_allowed=mine.allowed,
+                machines=_machines(self._features),
+                lacking=lacking,
+            )
+        return self._support
 
     def of(self, node_id: int) -> MemberVersion:
         """Return what a member supports."""
@@ -308,15 +339,8 @@ class Versions:
             command.set_version.members.extend(members)
             command.set_version.unix_ms = self._wall_ms()
         elif self.current >= NAMED_MACHINES_VERSION:
-            recorded = self._applier.catalog.features
-            for node_id, member in members.items():
-                features = member.features
-                if features is None or not (features or self._features or node_id in recorded):
-                    continue
-                if features != recorded.get(node_id):
-                    command.set_support.members.add(id=node_id, machines=_machines(features))
-                    if command.ByteSize() > _SUPPORT_BYTES:
-                        break
+            for support in self._unrecorded(members):
+                command.set_support.members.append(support)
         if command.WhichOneof("command") is None:
             self._propose_due()
             return
@@ -332,6 +356,20 @@ class Versions:
         self._in_flight = refused is None
         self._changed = refused is not None
 
+    def _unrecorded(self, members: dict[int, MemberVersion]) -> Iterable[MemberSupport]:
+        """Yield the changed features of as many members as one entry should hold."""
+        recorded, total = self._applier.catalog.features, 0
+        most = min(FEATURES_BYTES_MAX, self._node.config.max_pending_bytes)
+        for node_id, member in members.items():
+            features = member.features
+            if features is None or not (features or self._features or node_id in recorded):
+                continue
+            if features != recorded.get(node_id):
+                size = _size(features)
+                if total + size <= (min(most, _SUPPORT_BYTES) if total else most):
+                    total += size
+                    yield MemberSupport(id=node_id, machines=_machines(features))
+
     def due(self, name: str) -> bytes | None:
         """Return a command that a state machine has for the code that the members run now."""
         hosted = self._applier.named(name)
@@ -339,7 +377,7 @@ class Versions:
         members = [each.get(hosted.name) for each in self._known_features().values()]
         if next_command is None or None in members:
             return None
-        command: bytes | None = next_command(members)
+        command: bytes | None = next_command(members, self.entry_bytes_max)
         return command
 
     def _propose_due(self) -> None:
@@ -359,6 +397,22 @@ class Versions:
         self._in_flight, self._changed = False, True
         if not (isinstance(result, Applied) and result.outcome is ApplyOutcome.APPLIED):
             self._node.loop.call_at(self._node.loop.time() + 1.0, self.consider)
+
+
+def _size(features: Features) -> int:
+    """Return the bytes of an entry with one member's features, at most."""
+    return MemberSupport(machines=_machines(features)).ByteSize() + _HEADER_BYTES
+
+
+def _excess(features: Features) -> str:
+    """Return why these features cannot be announced, and what to do; empty if they can."""
+    if (size := _size(features)) <= FEATURES_BYTES_MAX:
+        return ""
+    return (
+        f"the features of this node, which list all declared classes for each object, have {size}"
+        f" bytes, and the limit is {FEATURES_BYTES_MAX}; use fewer or smaller classes, or make"
+        " new objects attributes of one object"
+    )
 
 
 def _machines(features: Features) -> Iterable[MachineSupport]:

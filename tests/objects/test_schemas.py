@@ -31,7 +31,7 @@ def test_a_client_lists_a_field_that_was_added_before_the_schema_with_its_record
 
 
 def test_many_schemas_take_several_entries(monkeypatch):
-    monkeypatch.setattr(recording, "_COMMAND_BYTES", 1000, raising=False)
+    monkeypatch.setattr(recording, "COMMAND_BYTES", 1000)
     enums = "for n in range(20): raftd.storable(enum.Enum(f'E{n}', list('abcdefghijklmnop')))"
     cluster = Cluster(_JOBS.format("") + enums)
     assert len(cluster.nodes[0].machine.state.schemas) == 21

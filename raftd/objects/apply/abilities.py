@@ -54,7 +54,7 @@ class Abilities:
         self._state = state
         self._parsed: _Parsed | None = None
 
-    def features(self) -> frozenset[str]:
+    def features(self, *, with_schemas: bool = True) -> frozenset[str]:
         """Return the declared classes, and each method as ``path(signature) version``."""
         state = self._state
         capture(state)
@@ -65,7 +65,10 @@ class Abilities:
             if not spec.readonly
         }
         declared = {form.feature() for form in classes.BY_NAME.values()}
-        declared |= {*recording.features(state), initial.feature(state)}
+        if with_schemas:
+            declared |= {*recording.features(state), initial.feature(state)}
+        else:
+            declared.add(recording.WITHHELD)
         return frozenset({*methods, *declared, BATCH_FEATURE})
 
     def _parse(self, data: bytes) -> _Parsed:

@@ -93,6 +93,7 @@ class ObjectMachine(StateMachine):
         # The checksum and the method names of each, by index.
         self._recent_commands: OrderedDict[int, tuple[int, str]] = OrderedDict()
         self._abilities = Abilities(state)
+        self._settled: object = None  # The schemas, features and limit with which none was due.
         self._queries = Queries(state)
 
     # --- loading ------------------------------------------------------------------------------
@@ -139,9 +140,7 @@ class ObjectMachine(StateMachine):
             schemas = recording.load_schemas(state, tables)
             with using_schemas(schemas):
                 if is_new and (why := admission.obstacle(state, schemas, tables, reader)):
-                    raise CannotApply(
-                        f"this program cannot serve {self.name}: {why}; nothing was changed"
-                    )
+                    raise self._refusal(why)
             with state.lock:
                 replace(state, tables, schemas, revision)
                 empty_caches(state)
@@ -154,6 +153,9 @@ class ObjectMachine(StateMachine):
         settings = getattr(self._opened_with, "settings", None)
         return ROWS_VERSION if settings is None else int(settings.cluster_version)
 
+    def _refusal(self, why: str) -> CannotApply:
+        return CannotApply(f"this program cannot serve {self.name}: {why}; nothing was changed")
+
     def _publish_record(self, record: bytes, revision: int) -> None:
         self.state.string_keys = True
         replace(self.state, tables_of(self._kind, record), {}, revision)
@@ -162,6 +164,17 @@ class ObjectMachine(StateMachine):
 
     def features(self) -> frozenset[str]:
         return self._abilities.features()
+
+    def _raftd_fewer_features(self, why: str) -> frozenset[str]:
+        """Return the features without schemas; CannotApply if the data relies on them."""
+        if self.state.schemas:
+            raise self._refusal(why)
+        return self._abilities.features(with_schemas=False)
+
+    def _raftd_check_size(self, entry_bytes: int) -> None:
+        """Raise CannotApply if the change of a recorded class does not fit into an entry."""
+        if why := recording.outgrown(self.state, entry_bytes):
+            raise self._refusal(why)
 
     def lacks(self, command: bytes, features: frozenset[str]) -> str:
         return self._abilities.lacks(command, features)
@@ -183,14 +196,18 @@ class ObjectMachine(StateMachine):
         may_wait = self.state.schemas or self.state.unstored or SHAPES in self.state.tables
         return self._abilities.unrecorded(command, members) if may_wait else ""
 
-    def _raftd_next_command(self, members: Iterable[frozenset[str]]) -> bytes | None:
+    def _raftd_next_command(
+        self, members: Iterable[frozenset[str]], entry_bytes: int = recording.COMMAND_BYTES
+    ) -> bytes | None:
         """Return a command that has become due, now that the members have these features."""
         if not features_at(self.cluster_version).records_schemas:
             return None
         state, each = self.state, list(members)
-        return recording.next_command(state, each) or initial.next_command(
-            state, each, is_starting=self.is_initializing
-        )
+        given = state.schemas, each, entry_bytes
+        if given != self._settled and (command := recording.next_command(state, each, entry_bytes)):
+            return command
+        self._settled = given
+        return initial.next_command(state, each, is_starting=self.is_initializing)
 
     # --- applying -----------------------------------------------------------------------------
 

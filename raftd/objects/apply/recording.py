@@ -7,7 +7,7 @@ those of their schema: release 0.3.0 made keys from the class as it was at the t
 import json
 import logging
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
@@ -36,10 +36,19 @@ _OBJECT_PREFIX: Final = "@"
 _MANGLED: Final = re.compile(r"_[^_].*?__.+(?<!__)")
 _CODEC: Final = text_of, parse_text
 _STEP_ITEMS: Final = 200
-_COMMAND_BYTES: Final = 1024 * 1024
-"""Schemas beyond this go into further commands; half the default of ``max_entry_bytes``."""
+COMMAND_BYTES: Final = 1024 * 1024
+"""Schemas or keys beyond this go into further commands, even if an entry could hold them."""
+
+_ENVELOPE_BYTES: Final = 40
+"""Enough for a command without its schemas or keys."""
+
+WITHHELD: Final = schemas.FEATURE_PREFIX + "withheld"
+"""The feature of a member whose schemas are too large to announce."""
+
+_RAISE_LIMIT: Final = "raise max_entry_bytes, and max_pending_bytes if it is lower, on every member"
 
 Features = frozenset[str]
+_Pair = tuple[str, str]  # A class and its schema, or a set and a key.
 
 _log = logging.getLogger("raftd")
 
@@ -99,40 +108,85 @@ def announced(member: Features) -> dict[str, Schema]:
 # --- commands -----------------------------------------------------------------------------------
 
 
-def next_command(state: State, members: Iterable[Features]) -> bytes | None:
+def next_command(
+    state: State, members: Sequence[Features], entry_bytes: int = COMMAND_BYTES
+) -> bytes | None:
     """Return the next command that records what all members have; None if that is done."""
+    if any(WITHHELD in member for member in members):
+        return None  # Its classes might not fit those of the others.
     each = [announced(member) for member in members]
-    changed = {}
+    changed = []
     for name in sorted({*state.schemas, *(name for member in each for name in member)}):
         having = [member[name] for member in each if name in member]
-        if (schema := schemas.successor(name, state.schemas.get(name), having)) is not None:
-            changed[name] = schema.text()
-    first, size = dict[str, str](), 0
-    # Large enums come last, because a starting member does not wait for all commands.
-    for name in sorted(changed, key=lambda name: len(changed[name])):
-        size += len(json.dumps([name, changed[name]]))
-        if first and size > _COMMAND_BYTES:
-            break
-        first[name] = changed[name]
-    return _command(schemas=first) if first else None
+        if (schema := schemas.successor(name, state.schemas.get(name), having)) is None:
+            continue
+        if (size := _entry_size((name, schema.text()))) <= entry_bytes:
+            changed.append((name, schema.text()))
+        elif having:
+            _warn_of_entry(f"the schema of {name}", size, "changes of the class are not checked")
+    # Large enums come last, because calls are less likely to wait for them.
+    changed.sort(key=lambda pair: len(pair[1]))
+    return _command(schemas=dict(next(_chunks(changed, entry_bytes)))) if changed else None
+
+
+def outgrown(state: State, entry_bytes: int) -> str:
+    """Return why a change of a recorded class cannot be recorded; empty if all can."""
+    for name, own in own_schemas(state).items():
+        schema = name in state.schemas and schemas.successor(name, state.schemas[name], [own])
+        if schema and (size := _entry_size((name, schema.text()))) > entry_bytes:
+            return (
+                f"the changed schema of {name} needs an entry of {size} bytes, and the limit is"
+                f" {entry_bytes}; make the class smaller, or first {_RAISE_LIMIT}"
+            )
+    return ""
+
+
+def _entry_size(pair: _Pair) -> int:
+    return _ENVELOPE_BYTES + len(json.dumps(pair))
+
+
+def _chunks(pairs: list[_Pair], entry_bytes: int) -> Iterator[list[_Pair]]:
+    """Divide schemas or keys, each of which fits into an entry, among commands."""
+    chunk, size = list[_Pair](), 0
+    for pair in pairs:
+        needed = _entry_size(pair)
+        if chunk and size + needed > min(entry_bytes, COMMAND_BYTES):
+            yield chunk
+            chunk, size = [], 0
+        chunk.append(pair)
+        size += needed
+    if chunk:
+        yield chunk
+
+
+@lru_cache(1024)
+def _warn_of_entry(what: str, size: int, effect: str) -> None:
+    _log.warning("%s needs an entry of %d bytes, so %s; %s", what, size, effect, _RAISE_LIMIT)
 
 
 def _command(**keywords: Any) -> bytes:
     return json.dumps([RECORD, [], keywords, []]).encode()
 
 
-def key_commands(state: State) -> Iterator[bytes | None]:
+def key_commands(state: State, entry_bytes: int = COMMAND_BYTES) -> Iterator[bytes | None]:
     """Yield the commands that correct the keys of sets, and None after each short step."""
     if _UNCHECKED not in state.tables.get(SCHEMAS, Table()).rows:
         return
+    largest = 0
     for path in _stored_sets(state):
         rows = list(state.tables[path].rows.items()) if path in state.tables else []
         for start in range(0, len(rows), _STEP_ITEMS):
             with using_schemas(state.schemas):
                 step = rows[start : start + _STEP_ITEMS]
-                wrong = [[path, key] for key, row in step if key_of_row(key, row) != key]
-            yield _command(keys=wrong) if wrong else None
-    yield _command(checked=True)
+                wrong = [(path, key) for key, row in step if key_of_row(key, row) != key]
+            largest = max([largest, *map(_entry_size, wrong)])
+            fitting = [pair for pair in wrong if _entry_size(pair) <= entry_bytes]
+            yield from (_command(keys=chunk) for chunk in _chunks(fitting, entry_bytes))
+            yield None
+    if largest > entry_bytes:
+        _warn_of_entry("an outdated key of a set", largest, "lookups miss its item")
+    else:
+        yield _command(checked=True)
 
 
 def _stored_sets(state: State) -> list[str]:
