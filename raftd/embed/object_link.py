@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -141,13 +142,18 @@ class NodeLink(ObjectRoute):
             self._end_waiting()
             await self.access.wait_for(lambda: versions.current >= ROWS_VERSION)
 
+    def _initial_commands(self) -> Iterator[bytes | None]:
+        versions, last = self.access.running().versions, None
+        # Schemas and shapes come first: they say which fields and attributes every member knows.
+        while (command := versions.due(self._name)) not in (None, last):
+            yield command
+            last = command  # It stays due if it was too large.
+        for make in (shapes_command, initial_values_command):
+            yield make(self._state, features_at(versions.current))
+
     async def _store_initial_values(self, retries: Retries | None = None) -> None:
         access = self.access
-        versions = access.running().versions
-        # Schemas and shapes come first: they say which fields and attributes every member knows.
-        due = [lambda *_: versions.due(self._name)] * 3  # Schemas, shapes, differing values.
-        for make in (*due, shapes_command, initial_values_command):
-            command = make(self._state, features_at(versions.current))
+        for command in self._initial_commands():
             try:
                 if command is not None:
                     seconds = self.timeout if retries is None else retries.seconds
@@ -164,7 +170,7 @@ class NodeLink(ObjectRoute):
         self._is_postponed = False
 
     async def _correct_keys(self) -> None:
-        for command in key_commands(self._state):
+        for command in key_commands(self._state, self.access.running().versions.entry_bytes_max):
             if command is None:
                 await asyncio.sleep(0)
             else:

@@ -55,7 +55,7 @@ from raftwire.peer import (
     RefusedByPeer,
     TimelineFacts,
 )
-from raftwire.proto.peer_pb2 import Announce
+from raftwire.proto.peer_pb2 import Announce, Support
 from raftwire.values import split_address
 
 _RETRY_SECONDS: Final = 0.5
@@ -63,6 +63,9 @@ _RETRY_SECONDS: Final = 0.5
 
 _REMOVED_GRACE_SECONDS: Final = 0.5
 """How long removed members stay connected, to receive the entry that removes them."""
+
+_REPEATED_BYTES_MAX: Final = 64 * 1024
+"""A larger report has this node's features only once for each connection, and after a change."""
 
 
 class Snapshots(Protocol):
@@ -136,6 +139,8 @@ class Peers:
         self._check_timer: asyncio.TimerHandle | None = None
         self._announcing: list[asyncio.Task[None]] = []
         self._dropped: set[int] = set()
+        self._support = Support()
+        self._informed: set[int] = set()  # The peers to which it need not be sent again.
         self._members: tuple[int, ...] = ()
         # Relayed requests by member. They survive a reconnection of the same process.
         self.requests: dict[int, RelayedRequests] = {}
@@ -353,6 +358,7 @@ class Peers:
             if not unmet:
                 self._log.info("all first members have answered")
                 self._record_data_times()
+        self._informed.discard(peer_id)
         self._send_reports()
         self.node.proposals.reconnected(peer_id)
         self.node.links_changed()
@@ -363,8 +369,9 @@ class Peers:
 
     def _send_reports(self) -> None:
         """Send every peer this node's status report, versions, log position and lease promise."""
+        if (support := self.versions.own()) is not self._support:
+            self._support, self._informed = support, set()
         frame = PeerFrame(
-            support=self.versions.own(),
             log_report=self.node.lost_entries.report(),
             lease_promise=self.node.read_lease.own(),
         )
@@ -374,7 +381,14 @@ class Peers:
         for link in self.outbound.links():
             frame.condition.CopyFrom(self.conditions.own(link.peer_id))
             frame.condition.sightings.extend(seen)
-            self.send_frame(link.peer_id, frame)
+            if link.peer_id in self._informed:
+                frame.ClearField("support")
+            else:
+                frame.support.CopyFrom(support)
+            is_sent = self.send_frame(link.peer_id, frame)
+            # A link that is down is informed again when it comes up.
+            if (is_sent or not link.state.reachable) and frame.ByteSize() > _REPEATED_BYTES_MAX:
+                self._informed.add(link.peer_id)
 
     def peer_reads(self, peer_id: int) -> None:
         """Handle a receipt: the peer is alive, although it has no whole message to answer."""

@@ -1,6 +1,7 @@
 """Replicated records about code: the state machines in use, and each member's features."""
 
 from collections.abc import Container, Iterable, Mapping
+from functools import lru_cache
 
 from raftd.state_machine.write_buffer import Records
 from raftd.storage import keys
@@ -13,7 +14,13 @@ Features = Mapping[str, frozenset[str]]
 
 def features_of(machines: Iterable[MachineSupport]) -> Features:
     """Return the features that a member has announced, in a form that can be compared."""
-    return {machine.name: frozenset(machine.features) for machine in machines}
+    return {machine.name: _shared(frozenset(machine.features)) for machine in machines}
+
+
+@lru_cache(256)
+def _shared(features: frozenset[str]) -> frozenset[str]:
+    """Return one object for equal features, so that each proposal compares them by identity."""
+    return features
 
 
 class Catalog(Records):
