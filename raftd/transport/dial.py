@@ -157,6 +157,7 @@ class Dialer(asyncio.Protocol):
         to: The node to reach; 0 in a JOIN.
         on_frame: Called with each frame after the reply; None ignores them.
         plain: The connection has no TLS, although ``security`` has.
+        count_damaged: Called with ``to`` when a frame of the peer does not match its checksum.
     """
 
     def __init__(
@@ -169,6 +170,7 @@ class Dialer(asyncio.Protocol):
         timeouts: Timeouts = ONCE,
         *,
         plain: bool = False,
+        count_damaged: Callable[[int], None] = lambda peer_id: None,
     ) -> None:
         loop = asyncio.get_running_loop()
         self._is_plain = plain or security.client is None
@@ -181,7 +183,7 @@ class Dialer(asyncio.Protocol):
         self._hello = self.encode(make_hello(mine, to, kind).SerializeToString())
         self.on_damaged: Callable[[int, bytes], None] = lambda offset, marker: self.abort()
         """Called when the peer has lost the frames from an offset on, and waits for a marker."""
-        self.found_damage = False  # Whether it was closed because a frame of the peer was damaged.
+        self._count_damaged = count_damaged
         self._on_frame = on_frame
         self._security = security
         self._admission: Admission | None = None
@@ -248,18 +250,20 @@ class Dialer(asyncio.Protocol):
     def _read_reply(self, frame: bytes) -> HelloReply:
         """Parse the reply to the hello, and use checksums from here on if it has one."""
         offered, self.is_sealed = self.is_sealed, checksums.is_sealed(frame)
-        reply = parse_hello_reply(frame)
-        expected = self.is_sealed or (offered and reply.protocol >= checksums.PROTOCOL)
+        expected = self.is_sealed or (
+            offered and parse_hello_reply(frame).protocol >= checksums.PROTOCOL
+        )
         if expected and not checksums.is_intact(frame):
+            self._count_damaged(self._to)
             raise FrameError("the hello or its answer was damaged on the way")
         if self.is_sealed:
             self._decoder = SealedDecoder(PEER_FRAME_BYTES_MAX, 0, self._reply_damaged)
         else:
             self._decoder.bytes_max, self.encode = PEER_FRAME_BYTES_MAX, encode_frame
-        return reply
+        return parse_hello_reply(frame)
 
     def _reply_damaged(self, _offset: int, _marker: bytes) -> None:
-        self.found_damage = True
+        self._count_damaged(self._to)
         self.abort()
 
     def _set_patient(self, patient: bool) -> None:
@@ -371,6 +375,8 @@ async def dial(
     on_frame: OnFrame | None = None,
     security: Security = PLAINTEXT,
     timeouts: Timeouts = ONCE,
+    *,
+    count_damaged: Callable[[int], None] = lambda peer_id: None,
 ) -> tuple[Dialer, HelloReply]:
     """Connect and send a hello; return the connection and the reply.
 
@@ -379,7 +385,9 @@ async def dial(
         HelloRefused: The node refuses the connection; the error says why.
         RemoteError: It does not speak the protocol.
     """
-    make = partial(Dialer, mine, kind, to, on_frame, security, timeouts)
+    make = partial(
+        Dialer, mine, kind, to, on_frame, security, timeouts, count_damaged=count_damaged
+    )
     try:
         dialer = await _connect(address, make, security.client, to, timeouts)
     except HandshakeClosedError:

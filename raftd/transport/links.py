@@ -377,6 +377,7 @@ class Link:
                 self.peer_id,
                 security=outbound.security,
                 timeouts=outbound.timeouts,
+                count_damaged=outbound.count_damaged,
             ),
         )
         assert dialer.transport is not None
@@ -435,7 +436,6 @@ class Link:
 
     def _lost(self, dialer: Dialer) -> None:
         """Handle a closed connection, unless it has already been replaced."""
-        self._outbound.damaged += dialer.found_damage
         if self._dialer is dialer:
             self._dialer = None
             self._not_connected(dialer.closed.result())
@@ -593,6 +593,12 @@ class Outbound:
         """Send one frame; False if it was dropped."""
         link = self._links.get(peer_id)
         return link is not None and link.send_frame(frame)
+
+    def count_damaged(self, peer_id: int) -> None:
+        """Count a damaged answer; the first, and every 100th, is logged."""
+        self.damaged += 1
+        if self.damaged % 100 == 1:
+            self.log.warning("frame damaged", peer=f"node {peer_id}", times=self.damaged)
 
     def close(self) -> None:
         """Close all links permanently."""

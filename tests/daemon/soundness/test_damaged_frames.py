@@ -82,6 +82,28 @@ def test_a_frame_that_has_lost_many_bytes_does_not_pass_for_a_slow_one():
         wait_for("all to count it", lambda: all(map(damaged, cluster.nodes.values())))
 
 
+DAMAGES_AN_ANSWER = """
+from raftd.transport.dial import Dialer
+from raftwire.peer import Hello, parse_hello
+
+def data_received(self, data, receive=Dialer.data_received, left=[Hello.{kind}]):
+    if parse_hello(self._hello[4:]).kind in left and self.accepted.done() == {after_hello}:
+        left.clear()
+        data = data[:-1] + bytes([data[-1] ^ 0x80])
+    receive(self, data)
+
+Dialer.data_received = data_received
+"""
+
+
+def test_a_damaged_answer_to_a_hello_is_counted():
+    with Cluster(2, *OPTIONS) as cluster:
+        cluster[1].customize(DAMAGES_AN_ANSWER.format(kind="RAFT", after_hello=False))
+        cluster.start()
+        assert damaged(cluster[1]) == 1
+        wait_for("the warning", lambda: logged(cluster[1], "frame damaged"))
+
+
 LOSES_A_CONNECTION = """
 from raftd.transport.inbound import Connection
 
