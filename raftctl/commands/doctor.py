@@ -6,6 +6,7 @@ import glob
 import json
 import os
 import re
+import shlex
 import shutil
 import socket
 import subprocess
@@ -175,7 +176,7 @@ def _inspect_host(
             facts.start = f"systemctl start raftd@{node}"
     settings: Mapping[str, Any] = {}
     if config_file is not None or environ:
-        facts.start = facts.start or f"raftd --config {config_file or unit[0]}"
+        facts.start = facts.start or f"raftd --config {shlex.quote(str(config_file or unit[0]))}"
         facts.settings, settings = _settings(config_file, node, environ)
     facts.node = int(settings.get("node", {}).get("id") or node)
     data_dir = data_dir or (Path(d) if (d := settings.get("node", {}).get("data_dir")) else only)

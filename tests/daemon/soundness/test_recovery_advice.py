@@ -28,3 +28,10 @@ def test_a_data_directory_with_a_space_is_quoted(short_dir):
         applied = run_ctl("--yes", "recover", "apply", str(plan), "--data-dir", data)
         _, *verify = shlex.split(applied.out.splitlines()[-1])
         assert data in shlex.split(raftctl(*verify)["next"])
+
+
+def test_a_configuration_file_with_a_space_is_quoted(short_dir):
+    file = short_dir / "my node.toml"
+    file.write_text("[misspelt]")
+    ran = run_ctl("-s", str(short_dir / "socket"), "doctor", "--config", str(file))
+    assert f"raftd --config '{file}'" in ran.out
