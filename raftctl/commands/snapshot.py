@@ -96,7 +96,7 @@ def save(
     force: bool = option(
         "--force",
         "Replace FILE, unless it is a backup from another history. "
-        "Save even an outvoted node's state, but only to a new FILE.",
+        "Save even an outvoted node's state, but only to a new FILE or to standard output.",
     ),
     discard_history: bool = option(
         "--discard-history", "Replace FILE even if it has data that this cluster has lost."
@@ -131,14 +131,10 @@ def save(
         # A nightly job has --force, and must not put wrong data in the place of a sound backup.
         may_be_wrong = force and not path.exists()
         info = _fetch(session, stream, stale=stale, outvoted=may_be_wrong)
-        if info.differs_from and former is not None:
-            raise CtlError(
-                Code.PRECONDITION,
-                f"{path} was kept: this node's data differs from that of node"
-                f" {format_ids(info.differs_from)}, and may be wrong.",
-                hint="save it to a new file, and see `raftctl verify`",
-            )
         _compare(stream, info, path.parent)
+        # Only now: another host may have saved to the same name meanwhile.
+        if (info.outvoted or info.differs_from) and path.exists():
+            raise _kept(path, info)
         if former is not None:
             check_same_history(path, former, Path(stream.name), info.timeline)
     quality = f"{'POSSIBLY STALE' if stale else 'current'}, verified"
@@ -149,6 +145,16 @@ def save(
         f" {quality} (sha256 {info.sha256[:16]}...)"
     )
     out.result({"file": str(path), **to_dict(info), "stale": stale or info.outvoted}, human)
+
+
+def _kept(path: Path, info: SnapshotInfo) -> CtlError:
+    """Return the refusal to replace a file by a state that may be wrong."""
+    others = "the majority" if info.outvoted else f"node {format_ids(info.differs_from)}"
+    return CtlError(
+        Code.OUTVOTED if info.outvoted else Code.PRECONDITION,
+        f"{path} was kept: this node's data differs from that of {others}, and may be wrong.",
+        hint="save it to a new file, and see `raftctl verify`",
+    )
 
 
 def _fetch(session: Session, stream: BinaryIO, *, stale: bool, outvoted: bool) -> SnapshotInfo:

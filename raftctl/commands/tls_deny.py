@@ -48,7 +48,8 @@ def deny(
     stands for its serial number. When a key was stolen, deny the serial number and renew.
 
     Open connections end within seconds. The command waits until every member has applied the
-    change; exit 7 names those that have not, which apply it when they catch up.
+    change; exit 7 names those that have not, which apply it when they catch up, and those that are
+    outvoted.
     """
     if allow and not clients:
         raise click.UsageError("--allow needs the names or serial numbers to allow")
@@ -60,16 +61,22 @@ def deny(
     call = admin.propose(kv.deny(entries, allow=allow), admin.new_key()).for_machine("kv")
     reply, result = session.call(call.returning(lambda reply: (reply, result_of(reply))))
     denied = list(result.denied)
-    lagging = _lagging(session, reply.index) if clients else []
-    data = {"denied": denied, "unconfirmed": lagging}
-    if lagging:
+    lagging, outvoted = _unconfirmed(session, reply.index) if clients else ([], [])
+    unconfirmed = sorted({*lagging, *outvoted})
+    data = {"denied": denied, "unconfirmed": unconfirmed}
+    if unconfirmed:
         error = CtlError(
             "CHECK_FAILED",
-            f"the change is stored, but not confirmed on node {format_ids(lagging)}; until a node "
-            "has applied it, it uses the previous list.",
+            f"the change is stored, but not confirmed on node {format_ids(unconfirmed)}; until a "
+            "node has applied it, it uses the previous list.",
             hint="a node applies it when it catches up; repeat the command to check",
             outcome="applied",
         )
+        if outvoted:
+            error.hint = (
+                f"node {format_ids(outvoted)} is outvoted, so its list may be wrong: follow"
+                " `raftctl verify`, and repeat the command after `raftctl repair`"
+            )
         error.data = data
         raise error
     session.out.result(data, denied or "no client is refused")
@@ -143,8 +150,8 @@ def _listed_as(session: Session, entries: list[str], typed: tuple[str, ...]) -> 
     return found
 
 
-def _lagging(session: Session, index: int) -> list[int]:
-    """Wait until all members have applied an entry; return those that have not."""
+def _unconfirmed(session: Session, index: int) -> tuple[list[int], list[int]]:
+    """Wait until all members have applied an entry; return the lagging and the outvoted ones."""
     deadline = time.monotonic() + session.settings.deadline()
     while True:
         try:
@@ -153,8 +160,13 @@ def _lagging(session: Session, index: int) -> list[int]:
             if error.details.get("reason") != "unauthenticated":
                 raise
             session.out.warn("this client is denied now, so the other members were not asked")
-            return []
+            return [], []
         lagging = [each for each in members if each.status.applied < index]
         if all(each.HasField("error") for each in lagging) or time.monotonic() >= deadline:
-            return sorted(each.id for each in lagging)
+            outvoted = [
+                each.id
+                for each in members
+                if any(reason.cause == "outvoted" for reason in each.status.health.reasons)
+            ]
+            return [each.id for each in lagging], outvoted
         time.sleep(_POLL_SECONDS)

@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from raftctl.commands import snapshot
 from raftwire import AdminError, Client, Code, admin
 from raftwire.errors import Outcome
 from tests.daemon.soundness.incident import Incident, fetch, is_withheld, logged, serves
@@ -202,6 +203,31 @@ def test_a_backup_leaves_it_only_by_force_and_to_a_new_file(cluster, short_dir):
     assert ran.code == 0
     assert "OUTVOTED" in ran.out
     assert "verified" not in ran.out
+
+
+def test_a_forced_backup_keeps_a_file_that_another_host_has_saved(cluster, short_dir, monkeypatch):
+    night = short_dir / "night"
+    monkeypatch.setattr(snapshot, "_compare", lambda *_: night.write_bytes(b"sound"))
+    error = raftctl("snapshot", "save", "--force", night, node=cluster[3], expect=9)
+    assert error["code"] == "OUTVOTED"
+    assert (night.read_bytes(), sorted(short_dir.iterdir())) == (b"sound", [night])
+
+
+def test_a_disputed_state_replaces_no_backup_either(short_dir):
+    night = short_dir / "night"
+    with Incident() as disputed:
+        disputed.start_in_dispute()
+        raftctl("snapshot", "save", night, node=disputed[1])
+        before = night.read_bytes()
+        for flag in ("--force", "--discard-history"):
+            raftctl("snapshot", "save", flag, night, node=disputed[3], expect=4)
+    assert night.read_bytes() == before
+
+
+def test_it_confirms_no_denial(cluster):
+    error = raftctl("tls", "deny", "thief", node=cluster[1], expect=7)
+    assert "not confirmed on node 3;" in error["message"]
+    assert "raftctl repair" in error["hint"]
 
 
 def test_it_is_not_given_the_leadership(cluster):
