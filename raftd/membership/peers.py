@@ -274,6 +274,7 @@ class Peers:
             to=peer_id,
             security=self._security,
             timeouts=self.outbound.timeouts,
+            count_damaged=self.outbound.count_damaged,
         )
         _, dialer, reply = await dial_first([*dict.fromkeys(filter(None, addresses))], connect)
         dialer.abort()
@@ -452,6 +453,7 @@ class Peers:
                 peer_id,
                 security=self._security,
                 timeouts=self.outbound.timeouts,
+                count_damaged=self.outbound.count_damaged,
             )
         except OSError as error:
             closed = isinstance(error, HandshakeClosedError)
@@ -468,7 +470,13 @@ class Peers:
         if link is None or not link.state.reachable:
             raise ConnectionError(self.why_unreachable(peer_id))
         dialer, _ = await dial(
-            link.dialed, self.mine(), Hello.SNAPSHOT, peer_id, on_frame, security=self._security
+            link.dialed,
+            self.mine(),
+            Hello.SNAPSHOT,
+            peer_id,
+            on_frame,
+            security=self._security,
+            count_damaged=self.outbound.count_damaged,
         )
 
         def progressed() -> None:

@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.daemon.soundness.incident import logged
+from tests.daemon.soundness.incident import Incident, logged
 from tests.harness.ctl import on, raftctl
 from tests.harness.processes import DEADLINE, Cluster, wait_for
 from tests.harness.proxied import ProxiedCluster
@@ -102,6 +102,18 @@ def test_a_damaged_answer_to_a_hello_is_counted():
         cluster.start()
         assert damaged(cluster[1]) == 1
         wait_for("the warning", lambda: logged(cluster[1], "frame damaged"))
+
+
+def test_a_damaged_answer_to_a_snapshot_is_counted():
+    with Incident(suspects=()) as cluster:
+        cluster[1].customize(DAMAGES_AN_ANSWER.format(kind="SNAPSHOT", after_hello=True))
+        cluster.start()
+        cluster.lead(1)
+        cluster[3].kill()
+        cluster.go_on_without_the_log(1, 2)
+        cluster[3].start()
+        cluster.catch_up()
+        assert damaged(cluster[1]) == 1
 
 
 LOSES_A_CONNECTION = """
