@@ -373,7 +373,8 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
         self, link: AsyncConnection, stream: Stream[T], reading: StreamAttempts, waits: Waits
     ) -> AsyncGenerator[T]:
         """Yield the items that arrive over one connection."""
-        call, failover = stream.call, self._stream_failover(resumable=stream.resumable)
+        call, failover = stream.call, self._opening_failover(stream, reading)
+        later_failover = self._stream_failover(resumable=stream.resumable)
         reading.tried_at = monotonic()
         begin_by = min(reading.tried_at + max(self.timeout, GRACE_S), reading.deadline)
         await link.prepare(call, self._connect_by(begin_by, reading.attempts), begin_by, waits)
@@ -396,6 +397,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
                     raise _Lagging
                 more, answer = response.more, self._result(call, response, link.channel)
                 reading.answered(response.node)
+                failover = later_failover
                 delivered = not stream.endless
                 for item in stream.take(answer):
                     delivered = True

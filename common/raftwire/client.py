@@ -470,7 +470,8 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
         self, endpoint: str, stream: Stream[T], reading: StreamAttempts, waits: Waits
     ) -> Generator[T]:
         """Yield the items that arrive over one connection."""
-        call, failover = stream.call, self._stream_failover(resumable=stream.resumable)
+        call, failover = stream.call, self._opening_failover(stream, reading)
+        later_failover = self._stream_failover(resumable=stream.resumable)
         reading.tried_at = monotonic()
         begin_by = min(reading.tried_at + max(self.timeout, GRACE_S), reading.deadline)
         connection = self._take(endpoint, call, waits, begin_by, reading.attempts, new=True)
@@ -500,6 +501,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
                     continue
                 more, answer = response.more, self._result(call, response, channel)
                 reading.answered(response.node)
+                failover = later_failover
                 delivered = not stream.endless
                 for item in stream.take(answer):
                     delivered = True

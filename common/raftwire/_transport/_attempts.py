@@ -40,13 +40,15 @@ TRY_ANOTHER_MEMBER: Final = frozenset(
 )
 """Errors after which another member should be tried."""
 
+_LEADERLESS: Final = frozenset({Code.NO_LEADER, Code.NO_QUORUM})
+
 _PERMANENT_WEIGHT: Final = 1000
 """A permanent error counts as this many failures, so that its endpoint is tried last."""
 
 _ELECTION_S: Final = 2.5
 """With the default settings an election takes less, so a node still without a leader is cut off."""
 
-_REFUSAL_S: Final = 3.5
+REFUSAL_S: Final = 3.5
 """With the default settings, a node without a leader has refused a write by then.
 
 Leaving it earlier would turn an outcome that is about to be definite into an unknown one.
@@ -79,7 +81,7 @@ def failover_of(timeout: float, rounds: int, writes: bool, scope: Scope) -> Fail
         # Once every member was tried, wait for the node's own error.
         leaderless_after = inf
     elif writes:
-        leaderless_after = min(max(_REFUSAL_S, timeout / 2), 3 * _REFUSAL_S)
+        leaderless_after = min(max(REFUSAL_S, timeout / 2), 3 * REFUSAL_S)
     else:
         leaderless_after = min(_ELECTION_S, timeout / 2)
     return Failover(ping_after / 2, ping_after, 2 * ping_after, leaderless_after)
@@ -129,7 +131,7 @@ class Attempts:
         self._call = call
         self._retries = retries
         self._waits_for_start = waits_for_start or (call.writes and call.repeatable)
-        self._sockets = sockets
+        self.sockets = sockets
         self._spare = spare
         self._backoff = _BACKOFF_FIRST_S
         self._blamed = 0
@@ -141,7 +143,7 @@ class Attempts:
     @property
     def rounds(self) -> int:
         """How often all members have been tried."""
-        return self._blamed // max(self._sockets, 2 if self._spare else 1)
+        return self._blamed // max(self.sockets, 2 if self._spare else 1)
 
     def blame(self, endpoint: str, error: AdminError) -> None:
         """Note that the next attempt should use another connection."""
@@ -174,17 +176,17 @@ class Attempts:
     def _may_connect(self, error: AdminError) -> bool:
         # One more than there are endpoints: the first may be a connection that died while idle.
         if error.code == Code.CONNECT:
-            return self._connects < self._sockets + self._spare
-        return self._sockets > 1 and self._connects < self._sockets
+            return self._connects < self.sockets + self._spare
+        return self.sockets > 1 and self._connects < self.sockets
 
     def _may_repeat(self, error: AdminError) -> bool:
-        call, others = self._call, self._sockets + self._spare > 1
+        call, others = self._call, self.sockets + self._spare > 1
         if error.code == Code.NOT_MEMBER:
             # The node was removed, or has not been added yet.
-            untried = self._blamed < self._sockets + self._spare
+            untried = self._blamed < self.sockets + self._spare
             return others and untried and error.outcome is Outcome.NOT_APPLIED
         if error.code == Code.OUTVOTED:
-            untried = self._blamed < self._sockets + self._spare
+            untried = self._blamed < self.sockets + self._spare
             return others and untried and (call.repeatable or error.outcome is Outcome.NOT_APPLIED)
         if not error.retryable:
             return False
@@ -278,6 +280,8 @@ class StreamAttempts:
         self._removed: tuple[AdminError, float] | None = None
         # The error before the latest pause; the last attempt may be too short to get it again.
         self._cause: AdminError | None = None
+        # Connections that have failed since any other error.
+        self._connects = 0
         self.delivered()
 
     def answered(self, node: int = 0) -> None:
@@ -304,7 +308,12 @@ class StreamAttempts:
         """Return how long to wait before the next connection, seconds; raise if there is none."""
         if now >= self.deadline:
             raise self._cause_of(error, now)
-        if (delay := self._delay_after(error, now)) > 0:  # Else another member is tried at once.
+        delay = self._delay_after(error, now)
+        self._connects = self._connects + 1 if error.code == Code.CONNECT else 0
+        # A missing leader stays the cause until the member that has reported it is down too.
+        is_leaderless = self._cause is not None and self._cause.code in _LEADERLESS
+        keeps_cause = is_leaderless and 0 < self._connects < self.attempts.sockets
+        if delay > 0 and not keeps_cause:  # Without a delay, another member is tried at once.
             self._cause = error
         return delay
 
@@ -314,7 +323,7 @@ class StreamAttempts:
         if cause is None or last.code not in (Code.TIMEOUT, Code.CONNECT):
             return last
         # A node holds a request for a while before it reports that there is no leader.
-        is_leaderless = cause.code in (Code.NO_LEADER, Code.NO_QUORUM) and not self._answered
+        is_leaderless = cause.code in _LEADERLESS and not self._answered
         return cause if is_leaderless or now - self.tried_at < _RECONNECT_S else last
 
     def _delay_after(self, error: AdminError, now: float) -> float:

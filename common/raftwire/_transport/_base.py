@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from raftwire._transport._attempts import (
     GRACE_S,
+    REFUSAL_S,
     STREAM_FAILOVER,
     TRY_ANOTHER_MEMBER,
     Attempts,
@@ -33,6 +34,11 @@ if TYPE_CHECKING:
     from raftwire._transport._tls import Certificates
 
 _PAGE_RETRY_S: Final = 0.2
+
+_STREAM_FAILOVER_S: Final = (
+    STREAM_FAILOVER.ping_after + STREAM_FAILOVER.ping_timeout + STREAM_FAILOVER.step
+)
+"""The longest time that a stream takes to leave a silent node."""
 
 
 class BaseClient:
@@ -138,6 +144,15 @@ class BaseClient:
 
     def _stream_failover(self, *, resumable: bool = True) -> Failover | None:
         return STREAM_FAILOVER if resumable and self._route.has_choice else None
+
+    def _opening_failover(self, stream: Stream[Any], reading: StreamAttempts) -> Failover | None:
+        """Return the failover until a stream's first response: a call's, if time is short."""
+        usual, timeout = self._stream_failover(resumable=stream.resumable), reading.timeout
+        if usual is None or timeout is None or timeout >= _STREAM_FAILOVER_S:
+            return usual
+        quick = self._failover(stream.call, Scope.MEMBER, timeout, reading.attempts)
+        # A member without data answers pings, and holds the request for the whole timeout.
+        return quick._replace(leaderless_after=REFUSAL_S) if quick else usual
 
     def _connect_by(self, deadline: float, attempts: Attempts | None) -> float:
         """Return when an endpoint that has not answered the hello is given up."""

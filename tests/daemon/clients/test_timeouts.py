@@ -15,7 +15,9 @@ import raftd
 import raftd.testing
 from raftctl.ports import free_port
 from raftwire import AdminError, AsyncClient, Client, Code, LocalError, Outcome, kv
+from raftwire._transport._attempts import STREAM_FAILOVER
 from tests.harness.ctl import on
+from tests.harness.fake_node import FakeNode
 from tests.harness.processes import DEADLINE, Cluster, running_cluster, wait_for
 
 QUICK = {"heartbeat": 0.02, "election_timeout": 0.2, "fsync": "unsafe-never"}
@@ -292,6 +294,24 @@ def test_a_node_counts_any_negative_timeout_as_zero(members):
 
 def test_a_lock_takes_a_zero_of_any_type(client):
     lock(client, Decimal(0))
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_watch_leaves_a_silent_member_within_its_timeout(client, monkeypatch, is_async):
+    slow = STREAM_FAILOVER._replace(ping_after=DEADLINE)  # Or `GRACE` would leave time for it.
+    monkeypatch.setattr("raftwire._transport._base.STREAM_FAILOVER", slow)
+    options = {"start_revision": client.kv.put("silent", "v").revision, "timeout": TIMEOUT}
+
+    async def first_change(sockets):
+        async with AsyncClient(sockets) as both, both.kv.watch("silent", **options) as changes:
+            return await anext(changes)
+
+    with FakeNode(lambda *_: True) as silent, Client(silent.socket, client.sockets) as both:
+        if is_async:
+            change = asyncio.run(first_change(both.sockets))
+        else:
+            change = next(both.kv.watch("silent", **options))
+    assert change.kv.value == b"v"
 
 
 def test_the_majority_has_gone(members):

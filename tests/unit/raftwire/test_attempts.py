@@ -177,6 +177,16 @@ def test_a_watch_does_not_call_a_node_that_has_ended_suspended() -> None:
         reading.after(not_greeted("/s"), reading.deadline)
 
 
+@pytest.mark.parametrize(("down", "cause"), [(2, "no majority"), (3, "no such socket")])
+def test_a_watch_times_out_between_two_members(down: int, cause: str) -> None:
+    reading = stream_attempts(has_begun=True)
+    for error in [NO_MAJORITY, *[unreachable()] * down] * 2:
+        reading.after(error, 0.0)
+    reading.tried_at = reading.deadline
+    with pytest.raises(AdminError, match=cause):
+        reading.after(not_greeted("/s"), reading.deadline)
+
+
 def test_an_idle_watch_times_out_after_it_has_changed_its_member() -> None:
     reading = stream_attempts(has_begun=True)
     reading.after(NO_MAJORITY, 0.0)
