@@ -68,7 +68,8 @@ class Node:
         id: This node's id, from 1. The id of a removed node must never be used again.
         peers: The first members with their addresses, the same on all of them.
         join: Instead of ``peers``: addresses of members, for a node that is added later.
-        data_dir: Where the node keeps its data. It belongs to this node only.
+        data_dir: Where the node keeps its data. It belongs to this node only. A relative path
+            begins at the working directory of each `start`, or where a `SharedNode` was made.
         objects: The replicated objects or state machines, by name. A later version of the program
             can add more. ``log`` and ``kv`` are always there.
         state_machine: Receives the commands without a name: a `StateMachine`, the name of an
