@@ -149,8 +149,9 @@ def _way_out(facts: Facts) -> str:
         short = [both]
     if not short:
         return ""
-    problems = dict(sorted(item for one in short for item in one.problems.items()))
-    repair = repairs(problems)
+    # A voter of both halves may have another problem in each.
+    problems = {member: problem for one in short for member, problem in one.problems.items()}
+    repair = repairs(dict(sorted(problems.items())))
     if can_roll_back(facts):
         return f"undo the change with `raftctl member abort`, or {repair}"
     if any(len(up) < majority(len(voters)) for voters, up in _majorities(facts)):
