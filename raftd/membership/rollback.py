@@ -23,14 +23,14 @@ _REPORT_ELECTIONS: Final = 2
 
 
 def campaign_order(node: RaftLoop, old: Collection[int], *, with_own: bool) -> Iterator[int]:
-    """Yield the connected old voters, and begin again whenever a further one has connected."""
+    """Yield the connected old voters, and begin again whenever one has connected or returned."""
     seen: set[int] = set()
     order = [node.id] if with_own else []
     while True:
         others = [peer for peer in sorted(old) if peer != node.id and node.cluster.reachable(peer)]
         if not seen.issuperset(others):
-            seen.update(others)
             order = _best_first(node, [node.id, *others] if with_own else others, len(old))
+        seen = {*others}
         if not order:
             return
         yield order.pop(0)
@@ -196,6 +196,6 @@ def _not_elected(node: RaftLoop, old: Collection[int]) -> AdminError:
             *unreachable_lines(missing),
         ),
         hint=f"campaign at a node whose log is longer: {others}"
-        if others
+        if others and len(running) >= majority(len(old))
         else "bring back a majority of the old voters",
     )

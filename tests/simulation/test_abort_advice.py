@@ -131,3 +131,27 @@ def test_an_abort_uses_a_voter_that_starts_meanwhile(cluster, voters, at, runnin
     loop = run.world.nodes[at].engine.loop
     loop.call_at(loop.time() + elections * timeout, lambda: run.world.start(late))
     assert len(done(run, at, seconds=30 * timeout, kind=Change.ABORT).after.voters) == voters
+
+
+def test_an_abort_uses_a_voter_that_stops_and_returns(cluster):
+    run, timeout = stop_joint_cluster(cluster, 5, lagging=[1, 2])
+    run.mend_all(but=[4, 5, 6])
+    run.wait(2000.0)
+    node = run.world.nodes[3].engine
+
+    def campaign_without_node_2():
+        del node.campaign_for_rollback
+        node.loop.call_soon(lambda: run.kill(2))
+        node.loop.call_at(node.loop.time() + 8 * timeout, lambda: run.world.start(2))
+        node.campaign_for_rollback()
+
+    node.campaign_for_rollback = campaign_without_node_2
+    assert len(done(run, 3, seconds=30 * timeout, kind=Change.ABORT).after.voters) == 5
+
+
+def test_an_abort_without_an_old_majority_advises_no_other_campaign(cluster):
+    run, timeout = stop_joint_cluster(cluster, 5, lagging=[])
+    run.mend_all(but=[3, 4, 5, 6])
+    run.wait(2000.0)
+    error = change(run, 1, 30 * timeout, kind=Change.ABORT).error
+    assert error.hint == "bring back a majority of the old voters"
