@@ -9,7 +9,7 @@ import subprocess
 import sys
 import urllib.request
 import uuid
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from http.client import HTTPException
 
 import psutil
@@ -169,14 +169,22 @@ class CeleryServer(Server):
 class Notebook(Server):
     """A notebook's kernel, whose first cell is the program."""
 
+    def __init__(self, *args, **variables):
+        super().__init__(*args, **variables)
+        # A context of ZeroMQ that is collected together with its sockets waits for them for ever.
+        self.sockets = ExitStack()
+
     def start(self):
+        self.sockets.close()
         # A new name each time: the former manager deletes its file whenever it is collected.
         self.manager = KernelManager(connection_file=str(self.folder / f"{uuid.uuid4()}.json"))
         with self.output.open("ab") as out:
             self.manager.start_kernel(cwd=self.folder, env=self.variables, stdout=out, stderr=out)
         self.process = self.manager.provisioner.process
+        self.sockets.callback(self.manager.cleanup_resources)
         self.client = self.manager.client()
         self.client.start_channels()
+        self.sockets.callback(self.client.stop_channels)
         self.client.wait_for_ready(PATIENCE)
         reply = self.run((self.folder / "program.py").read_text())
         assert reply["status"] == "ok", reply
@@ -210,4 +218,7 @@ class Notebook(Server):
     def stop(self):
         self.client.shutdown()
         assert self.process.wait(PATIENCE) == 0
-        self.client.stop_channels()
+
+    def kill(self):
+        super().kill()
+        self.sockets.close()
