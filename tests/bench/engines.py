@@ -159,7 +159,6 @@ class Bench:
             "insecure_peers": True,
         }
         config = load(flags | self._settings, {})
-        logging.getLogger("raftd").setLevel(logging.ERROR)
         told = log.new_log(node=node_id)
         return await open_member(config, PLAINTEXT, told, self._failed)
 
@@ -308,4 +307,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    logging.getLogger("raftd").setLevel(logging.ERROR)
     main()

@@ -187,6 +187,9 @@ def test_the_fast_path_of_set_stores_and_returns_what_the_general_one_does(start
     def run(kind):
         cluster = start(kind)
         node = cluster.node(1)
+        # Rows have the indexes of their entries, and a start may propose its schemas twice.
+        node.ready()
+        cluster.wait_for(lambda: node.client.propose(b"", noop=True).index >= 20)
         cluster[1].set("first", 0)
         watch = raftd.Watch(cluster[1])
         results = [
