@@ -45,6 +45,7 @@ _BY_KIND: Final = {
         "peers differ": "--peers differs from the replicated addresses, which are tried first.",
         "own address is not known yet": "The name in --listen is not resolved to this host.",
         "all first members have answered": "The new cluster starts.",
+        "changes of classes are not checked": "The schemas are too large to announce.",
         "cluster version raised": "All members support it; earlier releases cannot run any more.",
     },
     "election": {
