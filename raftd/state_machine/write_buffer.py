@@ -159,6 +159,10 @@ class WriteBuffer(Records):
             cache[key] = value
         return value
 
+    def note_lookups(self, count: int) -> None:
+        """Note how many lookups a command has made so far; slow ones widen the cache."""
+        self._kv.note_lookups(self._family, count)
+
     def widen_cache(self) -> None:
         """Prepare the store for many lookups of neighbouring keys."""
         self._kv.widen_cache(self._family)

@@ -222,6 +222,9 @@ class KeyValueStore(Protocol):
     def widen_cache(self, cf: ColumnFamily) -> None:
         """Prepare for many lookups of neighbouring keys, until the next `tune`."""
 
+    def note_lookups(self, cf: ColumnFamily, count: int) -> None:
+        """Note how many lookups a command has made so far; slow ones widen the cache."""
+
     def tune(self) -> None:
         """Adapt the caches and write buffers to the amount of data; called regularly."""
 

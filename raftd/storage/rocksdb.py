@@ -415,6 +415,10 @@ class RocksStore:
         """Prepare for many lookups of neighbouring keys, until the next `tune`."""
         self._budget.widen(cf)
 
+    def note_lookups(self, cf: ColumnFamily, count: int) -> None:
+        """Note how many lookups a command has made so far; slow ones widen the cache."""
+        self._budget.note_lookups(cf, count)
+
     def tune(self) -> None:
         """Adapt the caches and write buffers to the amount of data."""
         self._check_open()

@@ -55,6 +55,7 @@ class MemoryBudget:
         self._sizes = dict.fromkeys(_LOOKED_UP, _MEMTABLE_BYTES)
         self._cache_bytes = dict.fromkeys(ColumnFamily, _CACHE_BYTES)
         self._wasted = dict.fromkeys(ColumnFamily, 0.0)  # Seconds of recent slow seeks.
+        self._lookups = 0, 0.0  # The last count of `note_lookups`, and the processor time then.
 
     def first_of(
         self, family: ColumnFamily, scan: Iterator[tuple[bytes, bytes]]
@@ -75,6 +76,13 @@ class MemoryBudget:
                 self.widen(family)
         if first is not None:
             yield first
+
+    def note_lookups(self, family: ColumnFamily, count: int) -> None:
+        """Widen a cache if a command's lookups since its last count were as slow as such seeks."""
+        (before, then), now = self._lookups, time.thread_time()
+        self._lookups = count, now
+        if 0 < before < count and now - then > (count - before) * _SLOW_SEEK_SECONDS:
+            self.widen(family)
 
     def widen(self, family: ColumnFamily) -> None:
         """Let a cache hold all of level 0, until `adapt`."""

@@ -295,6 +295,9 @@ class MemoryStore:
     def widen_cache(self, cf: ColumnFamily) -> None:
         """There is no cache."""
 
+    def note_lookups(self, cf: ColumnFamily, count: int) -> None:
+        """There is no cache."""
+
     def tune(self) -> None:
         """There is nothing to adapt."""
 

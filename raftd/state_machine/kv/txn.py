@@ -4,9 +4,7 @@ A transaction collects its changes in memory and writes them at its end, so one 
 any step has changed nothing. A put or a delete by itself is a transaction of one command.
 """
 
-import math
 import operator
-import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from itertools import islice
@@ -89,8 +87,7 @@ _ENCODING_BYTES: Final = 16
 """An upper bound on the encoding overhead of one pair in an answer."""
 
 _TIMED_COMMANDS: Final = 32
-_SLOW_SECONDS: Final = 0.006
-"""If so many commands take longer, each may be reading the same large neighbour of its key."""
+"""If so many commands are slow, each may be reading the same large neighbour of its key."""
 
 _RELATIONS: Final = {
     pb.KvCompare.EQUAL: operator.eq,
@@ -127,8 +124,6 @@ def satisfies(compare: pb.KvCompare) -> Callable[[bytes | None], bool]:
 
 class Transaction:
     """One command, with its nested commands; `run` it, then `commit`."""
-
-    _timed_at = math.inf
 
     def __init__(
         self, store: Store, context: ApplyContext, meter: work.Meter, scope: bytes = b""
@@ -399,14 +394,9 @@ class Transaction:
         self._commands += 1
         if self._commands > TXN_COMMANDS_MAX:
             raise too_many_operations()
-        if not self._commands % _TIMED_COMMANDS:
-            self._widen_cache_if_slow()
+        if not self._commands % _TIMED_COMMANDS and isinstance(self._context, WriteBuffer):
+            self._context.note_lookups(self._commands)
         self._meter.add(work.OPERATION)
-
-    def _widen_cache_if_slow(self) -> None:
-        before, self._timed_at = self._timed_at, time.thread_time()
-        if self._timed_at - before > _SLOW_SECONDS and isinstance(self._context, WriteBuffer):
-            self._context.widen_cache()
 
     def _get_stored(self, stored: bytes) -> bytes:
         """Return the record of a key as it was before the transaction; empty: none."""
