@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import time
 from pathlib import Path
 
@@ -92,7 +93,7 @@ def init(
         f"{folder}/ca.key  signs certificates; keep it here, and safe",
     ]
     session.out.result(made.as_dict(), human)
-    session.out.note(f"next: raftctl tls issue 1 2 3 --dir {folder}")
+    session.out.note(f"next: raftctl tls issue 1 2 3 --dir {shlex.quote(str(folder))}")
 
 
 @command("issue", tls)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+import shlex
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -352,7 +353,7 @@ def _cluster(folder: Path) -> str:
         raise CtlError(
             "USAGE",
             f"there is no CA in {folder}: {file} does not exist.",
-            hint=f"make one: raftctl tls init --cluster NAME --dir {folder}",
+            hint=f"make one: raftctl tls init --cluster NAME --dir {shlex.quote(str(folder))}",
         )
     cluster = describe(file).cluster
     if not cluster:
@@ -395,7 +396,8 @@ def _load_all(file: Path) -> list[x509.Certificate]:
     except ValueError:
         hint = ""
         if data.startswith(b"0\x82"):
-            hint = f"it may be in DER; convert it: openssl x509 -inform der -in {file}"
+            convert = f"openssl x509 -inform der -in {shlex.quote(str(file))}"
+            hint = f"it may be in DER; convert it: {convert}"
         raise CtlError("USAGE", f"{file} holds no certificate in PEM.", hint=hint) from None
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import ssl
 import stat
 import time
@@ -64,6 +65,14 @@ def test_files_are_overwritten_only_with_renew(folder: Path) -> None:
     assert (folder / "node-1.crt").read_bytes() == first
     assert run_ctl("tls", "issue", "1", "--renew", *where).code == 0
     assert (folder / "node-1.crt").read_bytes() != first
+
+
+def test_advised_commands_work_for_a_folder_with_a_space(tmp_path: Path) -> None:
+    ran = run_ctl("tls", "issue", "1", "--dir", str(tmp_path / "my tls"))
+    for lead in "make one: raftctl ", "next: raftctl ":
+        ran = run_ctl(*shlex.split(ran.err.partition(lead)[2].splitlines()[0]))
+        assert ran.code == 0, ran.err
+    assert (tmp_path / "my tls" / "node-3.crt").exists()
 
 
 def test_errors_have_advice(folder: Path, tmp_path: Path) -> None:
