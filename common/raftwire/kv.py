@@ -151,7 +151,9 @@ def current(result: KvResult) -> KeyValue | None:
 
 def claim_key(name: str, lease: int) -> bytes:
     """Return the key with which the owner of a lease claims a lock; etcdctl uses the same."""
-    return b"%b/%x" % (name.encode(), lease)  # An f-string would give the name of an enum's member.
+    # Formatting a string enum would give the name of its member.
+    text = name if isinstance(name, str) else f"{name}"  # type: ignore[redundant-expr]
+    return b"%b/%x" % (text.encode(), lease)
 
 
 def lock_claims(pairs: Iterable[KeyValue], name: str) -> list[KeyValue]:

@@ -281,3 +281,7 @@ def test_a_name_may_be_a_member_of_an_enum(client):
     with client.elect(name, "first", ttl=TTL, timeout=0):
         assert not client.lock("report").acquire(blocking=False)
         assert values(client.contenders(name))[:1] == take(client.observe(name), 1) == ["first"]
+
+
+def test_the_key_of_a_claim_formats_a_name_that_is_not_a_string():
+    assert kv.claim_key(7, 255) == b"7/ff"
