@@ -289,6 +289,7 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
     def _pairs_of(self, context: ApplyContext, lease: int, meter: work.Meter) -> Iterator[Pair]:
         for count, key in enumerate(self.leased_keys.of(context, lease)):
             if count == _MANY_LOOKUPS and isinstance(context, WriteBuffer):
+                # Not `note_lookups`: among so many keys, lookups below its threshold add up too.
                 context.widen_cache()
             meter.add(work.of_lookup(context, key))
             if (record := context.get(stored := KEY + key)) is None:
