@@ -521,12 +521,12 @@ class Proposals(AdmittedRequests):
         self._fail(self.waiting.of_earlier_terms(term + 1), error)
 
     def reconnected(self, peer_id: int) -> None:
-        """Look for forwards with an idempotency key that a former connection has lost."""
+        """Look for forwarded writes that a former connection has lost."""
         if self._raft.leader_id not in (peer_id, 0):  # After a long outage it is forgotten.
             return
         pending = self.waiting.pending.values()
-        if keyed := [p.sequence for p in pending if (o := unpack_origin(p.context)) and o.key]:
-            self._probe_later(keyed, self._raft.term, self._config.election_timeout)
+        if writes := [each.sequence for each in pending if each.context[0] != CONTROL]:
+            self._probe_later(writes, self._raft.term, self._config.election_timeout)
 
     def _probe_later(self, sequences: list[int], term: int, seconds: float) -> None:
         at = self._loop.time() + self._config.election_timeout
@@ -547,7 +547,10 @@ class Proposals(AdmittedRequests):
         if doubtful := self._unanswered(sequences, term):
             seconds = min(seconds, max(each.deadline - each.started for each in doubtful))
             if self.propose_control(CallbackClient(ended), 0, _NOOP, seconds) is not None:
-                self._fail_lost(sequences, term)  # They may be what overloads this node.
+                # They may be what overloads this node. Only those with a key can be repeated.
+                keyed = [p.sequence for p in doubtful if (o := unpack_origin(p.context)) and o.key]
+                self._fail_lost(keyed, term)
+                self._probe_later(sequences, term, seconds)
 
     def _unanswered(self, sequences: list[int], term: int) -> list[Proposal]:
         """Return those that wait for the leader of ``term``; a later term settles them itself."""
@@ -555,13 +558,13 @@ class Proposals(AdmittedRequests):
         return [proposal for proposal in found if proposal.term == term == self._raft.term]
 
     def _fail_lost(self, sequences: list[int], term: int) -> None:
-        """Fail those that still wait, so that their clients repeat them in time.
+        """Fail those that still wait, so that their clients can act before their timeouts.
 
         This node does not resend them: the refusal of a copy would be taken for "not applied".
         """
         lost = [self.waiting.pending.pop(p.sequence) for p in self._unanswered(sequences, term)]
         words = "the connection to the leader broke, and the proposal may have been lost with it"
-        hint = "retry with its idempotency key"
+        hint = "retry with its idempotency key; without one, first check whether it was applied"
         self._fail(lost, AdminError(Code.LEADERSHIP_LOST_UNKNOWN, words, hint=hint))
 
     def expire(self, now: float) -> None:

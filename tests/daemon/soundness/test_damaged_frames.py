@@ -4,6 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from raftwire import Code
 from tests.daemon.soundness.incident import Incident, logged
 from tests.harness.ctl import on, raftctl
 from tests.harness.processes import DEADLINE, Cluster, wait_for
@@ -138,6 +139,19 @@ def test_a_keyed_write_that_is_lost_with_its_connection_is_repeated():
         with ThreadPoolExecutor() as pool, follower.client(10 * DEADLINE) as client:
             pool.submit(client.kv.put, "unlucky", "", idempotency_key="once").result(DEADLINE)
             assert client.kv.get("unlucky").version == 1
+
+
+def test_a_lost_write_without_a_key_fails_before_its_timeout():
+    with (
+        ThreadPoolExecutor() as pool,
+        Cluster(3, "--state-machine", "kv", "--election-timeout", "2s") as cluster,
+    ):
+        for node in cluster.nodes.values():
+            node.customize(LOSES_A_CONNECTION)
+        cluster.start()
+        with cluster[cluster.follower()].client(10 * DEADLINE) as client:
+            error = pool.submit(client.propose, b"unlucky").exception(DEADLINE)
+        assert error.code == Code.LEADERSHIP_LOST_UNKNOWN
 
 
 @pytest.mark.long
