@@ -17,6 +17,7 @@ from raftctl.output import format_ids
 from raftctl.session import Session
 from raftwire import admin, kv
 from raftwire.kv_methods import result_of
+from raftwire.proto.admin_pb2 import MemberAnswer
 
 _PRINTED_SERIAL: Final = re.compile(
     r"""(?: serial(?:[ _]number)? \s*[=:\s]\s* (?P<labelled>[0-9a-f]+)
@@ -49,7 +50,7 @@ def deny(
 
     Open connections end within seconds. The command waits until every member has applied the
     change; exit 7 names those that have not, which apply it when they catch up, and those that are
-    outvoted.
+    outvoted or report differing data.
     """
     if allow and not clients:
         raise click.UsageError("--allow needs the names or serial numbers to allow")
@@ -61,8 +62,12 @@ def deny(
     call = admin.propose(kv.deny(entries, allow=allow), admin.new_key()).for_machine("kv")
     reply, result = session.call(call.returning(lambda reply: (reply, result_of(reply))))
     denied = list(result.denied)
-    lagging, outvoted = _unconfirmed(session, reply.index) if clients else ([], [])
-    unconfirmed = sorted({*lagging, *outvoted})
+    members = _wait_for_members(session, reply.index) if clients else []
+    lagging = [each.id for each in members if each.status.applied < reply.index]
+    outvoted = _reporting(members, "outvoted")
+    # Sound members report this of an outvoted one too, which may be down.
+    differing = [] if lagging or outvoted else _reporting(members, "data_differs")
+    unconfirmed = sorted({*lagging, *outvoted, *differing})
     data = {"denied": denied, "unconfirmed": unconfirmed}
     if unconfirmed:
         error = CtlError(
@@ -76,6 +81,11 @@ def deny(
             error.hint = (
                 f"node {format_ids(outvoted)} is outvoted, so its list may be wrong: follow"
                 " `raftctl verify`, and repeat the command after `raftctl repair`"
+            )
+        elif differing:
+            error.hint = (
+                "the members' data differs, so a list may be wrong: follow `raftctl verify`, and"
+                " repeat the command when they agree"
             )
         error.data = data
         raise error
@@ -150,8 +160,17 @@ def _listed_as(session: Session, entries: list[str], typed: tuple[str, ...]) -> 
     return found
 
 
-def _unconfirmed(session: Session, index: int) -> tuple[list[int], list[int]]:
-    """Wait until all members have applied an entry; return the lagging and the outvoted ones."""
+def _reporting(members: list[MemberAnswer], cause: str) -> list[int]:
+    """Return the members whose health has this cause."""
+    return [
+        each.id
+        for each in members
+        if any(reason.cause == cause for reason in each.status.health.reasons)
+    ]
+
+
+def _wait_for_members(session: Session, index: int) -> list[MemberAnswer]:
+    """Wait until all members have applied an entry, if they can; return their last answers."""
     deadline = time.monotonic() + session.settings.deadline()
     while True:
         try:
@@ -160,13 +179,8 @@ def _unconfirmed(session: Session, index: int) -> tuple[list[int], list[int]]:
             if error.details.get("reason") != "unauthenticated":
                 raise
             session.out.warn("this client is denied now, so the other members were not asked")
-            return [], []
+            return []
         lagging = [each for each in members if each.status.applied < index]
         if all(each.HasField("error") for each in lagging) or time.monotonic() >= deadline:
-            outvoted = [
-                each.id
-                for each in members
-                if any(reason.cause == "outvoted" for reason in each.status.health.reasons)
-            ]
-            return [each.id for each in lagging], outvoted
+            return list(members)
         time.sleep(_POLL_SECONDS)

@@ -230,6 +230,14 @@ def test_it_confirms_no_denial(cluster):
     assert "raftctl repair" in error["hint"]
 
 
+def test_disputed_members_confirm_no_denial_either():
+    with Incident(2, suspects=(2,)) as disputed:
+        disputed.start_in_dispute(wrong=2, absent=())
+        error = raftctl("tls", "deny", "thief", node=disputed[1], expect=7)
+    assert "not confirmed on node 1,2;" in error["message"]
+    assert "raftctl verify" in error["hint"]
+
+
 def test_it_is_not_given_the_leadership(cluster):
     for node in cluster.nodes.values():
         error = raftctl("transfer-leader", 3, node=node, expect=4)
