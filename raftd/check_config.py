@@ -11,7 +11,7 @@ from pathlib import Path
 
 from raftd.bootstrap import is_superseded as is_superseded
 from raftd.config.certificates import SecurityError
-from raftd.config.daemon_config import DaemonConfig
+from raftd.config.daemon_config import DaemonConfig, shared_ports
 from raftd.config.tls_files import load
 from raftd.config.values import is_ip_address
 from raftd.legacy.directory import is_earlier, readable
@@ -126,15 +126,22 @@ def _claims_of(config: DaemonConfig) -> object:
 def _check_process(config: DaemonConfig) -> list[str]:
     problems = []
     file = config.log_file
-    if (
-        file is not None
-        and os.path.exists(file)
-        and (file.is_dir() or not os.access(file, os.W_OK))
-    ):
+    # `check_environment` reports its folder.
+    if file is not None and os.access(file.parent, os.X_OK) and not _can_append(file):
         problems.append(f"--log-file: {file} is not a file to write to")
     if config.loop == "uvloop" and importlib.util.find_spec("uvloop") is None:
         problems.append("--loop uvloop: uvloop is not installed")
     return problems
+
+
+def _can_append(file: Path) -> bool:
+    try:
+        mode = file.stat().st_mode
+    except FileNotFoundError:
+        return not file.is_symlink() or os.access(file.resolve().parent, os.W_OK | os.X_OK)
+    except OSError:
+        return False
+    return not (stat.S_ISDIR(mode) or stat.S_ISSOCK(mode)) and os.access(file, os.W_OK)
 
 
 def _is_running(data_dir: Path) -> bool:
@@ -271,6 +278,7 @@ def _ports_of(config: DaemonConfig) -> dict[str, str]:
 def _check_ports(
     config: DaemonConfig, is_own: Callable[[int], bool], skip: Container[str] = ()
 ) -> Iterator[str]:
+    yield from shared_ports(_ports_of(config), _resolve)
     for flag, address in _ports_of(config).items():
         if address in skip or (error := _bind_error(address)) is None:
             continue
@@ -284,6 +292,13 @@ def _check_ports(
             or is_ip_address(split_address(address)[0])
         ):
             yield f"cannot listen on {flag} {address}: {error.strerror}"
+
+
+def _resolve(host: str) -> list[str]:
+    try:
+        return [str(found[4][0]) for found in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)]
+    except OSError:
+        return []  # `_bind_error` reports it.
 
 
 def _node_has_port(config: DaemonConfig, port: int) -> bool:

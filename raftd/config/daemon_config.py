@@ -9,9 +9,9 @@ import ipaddress
 import os
 import re
 import unicodedata
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from itertools import combinations
+from itertools import combinations, product
 from pathlib import Path
 from typing import Any, Final
 
@@ -328,17 +328,25 @@ def _check_client_port(values: dict[str, Any]) -> None:
 
 def _check_ports(values: dict[str, Any]) -> list[str]:
     names = ("listen", "metrics_listen", "client_listen")
-    used = {name: split_address(values[name]) for name in names if values[name] is not None}
+    used = {f"--{name.replace('_', '-')}": values[name] for name in names if values[name]}
+    return shared_ports(used, lambda host: [host])
+
+
+def shared_ports(addresses: Mapping[str, str], resolve: Callable[[str], list[str]]) -> list[str]:
+    """Return a problem for each two addresses, by flag, that cannot both be listened on."""
+    used = {flag: split_address(address) for flag, address in addresses.items()}
     return [
-        f"--{one.replace('_', '-')} and --{other.replace('_', '-')} both use port {port}: "
-        "each needs its own"
+        f"{one} and {other} both use port {port}: each needs its own"
         for (one, (host, port)), (other, (other_host, other_port)) in combinations(used.items(), 2)
-        if port == other_port and (host == other_host or _overlap(host, other_host))
+        if port == other_port
+        and any(_overlap(*pair) for pair in product(resolve(host), resolve(other_host)))
     ]
 
 
 def _overlap(one: str, other: str) -> bool:
-    """Return whether either host is the wildcard address of the other's family."""
+    """Return whether either host includes the other; ``::`` includes IPv4 too."""
+    if one == other or "::" in (one, other):
+        return True
     return (":" in one) == (":" in other) and not {one, other}.isdisjoint(ALL_INTERFACES)
 
 

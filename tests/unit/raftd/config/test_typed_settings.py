@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from raftctl.ports import free_port
+from raftd.check_config import check_restart, check_start
 from raftd.cli import main
 from raftd.config.daemon_config import ConfigError, load
 from raftd.storage.damage import record_damage
@@ -56,6 +57,7 @@ def test_a_value_parses_like_its_canonical_form(name, typed, clean):
         ({"metrics_listen": "https://localhost:7080"}, "without TLS"),
         ({"metrics_listen": "http://localhost:7080/metrics"}, "has a path"),
         ({"metrics_listen": ":7001"}, "both use port 7001"),
+        ({"metrics_listen": "[::]:7001"}, "both use port 7001"),
         ({"client_listen": "https://localhost:1", "insecure_clients": True}, "served as http://"),
         ({"data_dir": "~nobody-at-all/data"}, "no such user"),
     ],
@@ -167,6 +169,32 @@ def test_check_config_refuses_what_a_start_would(stopped, words, start):
         if start:
             command = [sys.executable, "-m", "raftd", *arguments]
             assert subprocess.run(command, env=environment(), timeout=60, check=False).returncode
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "words"),
+    [
+        ("metrics_listen", "localhost:{port}", "both use port"),
+        ("metrics_listen", "127.0.0.2:{port}", None),
+        ("log_file", "socket", "--log-file"),
+        ("log_file", "link-to-lost-folder", "--log-file"),
+        ("log_file", "loop", "--log-file"),
+        ("log_file", "link-to-new-file", None),
+    ],
+)
+def test_the_checks_resolve_names_as_a_start_does(tmp_path, monkeypatch, name, value, words):
+    monkeypatch.chdir(tmp_path)
+    links = {"link-to-lost-folder": "lost/log", "loop": "loop", "link-to-new-file": "log"}
+    for link, target in links.items():
+        (tmp_path / link).symlink_to(target)
+    with socket.socket(socket.AF_UNIX) as other:
+        other.bind("socket")
+    port = free_port()
+    flags = {"peers": f"1=127.0.0.1:{port}", "data_dir": "data", "admin_socket": "s"}
+    edited = settings(**flags, **{name: value.format(port=port)})
+    for problems in (check_start(edited), check_restart(settings(**flags), edited, None)):
+        assert len(problems) == bool(words), problems
+        assert all(words in problem for problem in problems)
 
 
 def test_check_config_refuses_data_that_was_found_damaged(stopped):
