@@ -95,13 +95,17 @@ def wait_for_restart(machine: Machine, former_pid: str) -> None:
 
 
 @contextmanager
-def writing(network: Network) -> Iterator[None]:
-    """Put keys from the administrator's machine meanwhile; none may fail or be lost."""
+def writing(network: Network, crashes: int = 0) -> Iterator[None]:
+    """Put keys from the administrator's machine meanwhile; none may be refused or lost.
+
+    Each crash may leave the outcome of one put unknown, which is exit code 6.
+    """
     machine = network.machines[ADMINISTRATOR]
     exports = section("Starting a cluster")[-1].rpartition("raftctl lock")[0]
-    loop = "n=0; until [ -e stop ]; do raftctl kv put w/$((n += 1)) x; done; echo $n >written"
+    put = "raftctl kv put w/$((n += 1)) x || { [ $? = 6 ]; echo $n >>unknown; }"
+    loop = f"n=0; until [ -e stop ]; do {put}; done; echo $n >written"
     machine.run(
-        f"{exports}\nrm -f stop written ended; raftctl kv put w/0 x\n"
+        f"{exports}\nrm -f stop written ended; : >unknown; raftctl kv put w/0 x\n"
         f"(bash -ec '{loop}' || true; touch ended) >writer.log 2>&1 &"
     )
     try:
@@ -111,8 +115,10 @@ def writing(network: Network) -> Iterator[None]:
     wait_for("the last write", lambda: not machine.attempt("test -e ended").returncode, 120)
     written = int(machine.run("cat written || { tail writer.log; false; }"))
     keys = machine.run(f"{exports}\nraftctl kv range w/; raftctl kv del --prefix w/")
-    assert written
-    assert {*map(int, re.findall(r"^w/(\d+)", keys, re.MULTILINE))} == {*range(written + 1)}
+    stored = {*map(int, re.findall(r"^w/(\d+)", keys, re.MULTILINE))}
+    unknown = {*map(int, machine.run("cat unknown").split())}
+    assert len(unknown) <= crashes < written, machine.run("cat writer.log")
+    assert stored | unknown == {*range(written + 1)}
 
 
 def test_the_nodes_start_confined_and_serve_other_hosts(network, cluster):
@@ -150,7 +156,7 @@ def test_a_reload_applies_settings_and_a_wrong_file_stops_nothing(cluster):
 
 
 def test_a_node_that_crashes_is_restarted_and_its_stacks_are_in_the_journal(network, cluster):
-    with writing(network):
+    with writing(network, crashes=2):
         for name in ("KILL", "SEGV"):
             machine = cluster[status(cluster[1])["leader"]]
             pid = machine.unit("MainPID")
