@@ -30,9 +30,7 @@ COMMANDS = {
 
 def until(what, condition):
     """Return the first true result of a condition."""
-    found = []
-    wait_for(what, lambda: found.append(condition()) or found[-1], 120)
-    return found[-1]
+    return wait_for(what, condition, 120)
 
 
 class Servers:

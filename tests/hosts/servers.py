@@ -25,9 +25,7 @@ PATIENCE = 120
 
 def until(what, condition):
     """Return the first true result of a condition."""
-    found = []
-    wait_for(what, lambda: found.append(condition()) or found[-1], PATIENCE)
-    return found[-1]
+    return wait_for(what, condition, PATIENCE)
 
 
 def is_gone(pid):
