@@ -66,6 +66,11 @@ class NodeLink(ObjectRoute):
     def not_running(self) -> Exception:
         return self.access.not_running()
 
+    @property
+    def times_outvoted(self) -> int:
+        member = self.access.member
+        return 0 if member is None else member.consensus.cluster.times_outvoted
+
     def require_sound(self) -> None:
         # A call must still read: an outvoted member applies the log.
         if (error := self.access.outvoted_error()) is not None and not applying.version:

@@ -139,6 +139,28 @@ def test_a_watch_gets_no_change_of_the_former_state(start):
     assert next(watch).value == 105
 
 
+def test_a_watch_that_has_fetched_wrong_changes_reports_the_verdict_and_the_repair(start):
+    cluster = start(size=3, objects={"shop": Shop})
+    cluster.sync()
+    shop = cluster.object(3, "shop")
+    busy, asleep = raftd.Watch(shop), raftd.Watch(shop)
+    cluster.stop(2)
+    cluster.leader()
+    shop._skew = 800
+    shop.sell("tea", 100)
+    shop._skew = 0
+    assert next(busy).value == next(asleep).value == 900
+    cluster.restart(2)
+    cluster.wait_for(lambda: is_outvoted(cluster, 3))
+    check_refused(lambda: next(busy))
+    cluster.node(3).client.repair()
+    for watch in (busy, asleep):
+        with pytest.raises(raftd.ChangesLost):
+            next(watch)
+    shop.sell("jam", 5)
+    assert next(busy).value == next(asleep).value == 105
+
+
 def test_a_long_answer_of_the_former_state_is_not_continued(start, monkeypatch):
     cluster = start(size=3, objects={"shop": Shop})
     node, asked, answer = cluster.node(3), [], Queries.answer

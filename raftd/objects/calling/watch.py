@@ -77,6 +77,7 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
         self._pending: deque[Change] = deque()
         state, path = place_of(target)
         self._link = state.link
+        self._times_outvoted = state.link.times_outvoted
         if since is None and state.link.remote:
             since, _ = state.link.read(ObjectCall(CHANGES, path, (None,), {}), fresh=True)
         self._read_up_to: int = state.history.revision if since is None else since
@@ -115,6 +116,7 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
         self._link = link
         checked = time.monotonic()
         while not self._pending and not self._closed:
+            self._check_not_repaired()
             since = self._delivered = self._read_up_to
             if fresh := time.monotonic() - checked > IDLE_SECONDS:
                 checked = time.monotonic()
@@ -134,7 +136,20 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
                 yield Pause(since, _PAUSE_SECONDS)
         if self._closed:
             return None
+        link.require_sound()
+        self._check_not_repaired()
         change = self._pending.popleft()
         if self._pending and self._pending[0].revision != change.revision:
             self._delivered = change.revision
         return change
+
+    def _check_not_repaired(self) -> None:
+        """Raise if the node was outvoted meanwhile: a repair can end at the same revision."""
+        times = self._link.times_outvoted
+        if times > self._times_outvoted:
+            self._link.require_sound()
+            self._pending.clear()
+            self._times_outvoted = times
+            self._read_up_to = place_of(self._target).state.history.revision
+            raise ChangesLost(self._read_up_to)
+        self._times_outvoted = times

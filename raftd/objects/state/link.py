@@ -63,6 +63,11 @@ class ObjectRoute(ABC):
         """Return the error of using an object whose node has not started."""
         return RuntimeError("the object's node does not run")
 
+    @property
+    def times_outvoted(self) -> int:
+        """How often the node in this process was outvoted since its start; 0 unless it runs."""
+        return 0
+
     def require_sound(self) -> None:  # noqa: B027  (only a node can be outvoted)
         """Raise AdminError if the program may not read the state in this process."""
 
