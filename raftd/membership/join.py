@@ -57,6 +57,7 @@ async def announce(
     log: Log,
     security: Security,
     support: Support,
+    count_damaged: Callable[[int], None],
 ) -> None:
     """Announce this node to the member at ``address`` for as long as it waits to be added."""
     me = mine()
@@ -64,7 +65,9 @@ async def announce(
     frame = PeerFrame(announce=own)
     while is_waiting():
         try:
-            dialer, _ = await dial(address, me, Hello.JOIN, security=security)
+            dialer, _ = await dial(
+                address, me, Hello.JOIN, security=security, count_damaged=count_damaged
+            )
             try:
                 while is_waiting() and not dialer.closed.done():
                     dialer.write(frame)

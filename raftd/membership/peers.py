@@ -181,6 +181,7 @@ class Peers:
                     self._log,
                     self._security,
                     self.versions.own(),
+                    self.outbound.count_damaged,
                 )
             )
             for address in self._config.join

@@ -598,7 +598,8 @@ class Outbound:
         """Count a damaged answer; the first, and every 100th, is logged."""
         self.damaged += 1
         if self.damaged % 100 == 1:
-            self.log.warning("frame damaged", peer=f"node {peer_id}", times=self.damaged)
+            peer = f"node {peer_id}" if peer_id else "a member of --join"
+            self.log.warning("frame damaged", peer=peer, times=self.damaged)
 
     def close(self) -> None:
         """Close all links permanently."""

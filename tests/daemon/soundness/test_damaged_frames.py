@@ -105,6 +105,16 @@ def test_a_damaged_answer_to_a_hello_is_counted():
         wait_for("the warning", lambda: logged(cluster[1], "frame damaged"))
 
 
+def test_a_damaged_answer_to_an_announcement_is_counted():
+    with Cluster(1, *OPTIONS) as cluster:
+        cluster.start()
+        node = cluster.join(2, 1)
+        node.kill()
+        node.customize(DAMAGES_AN_ANSWER.format(kind="JOIN", after_hello=False))
+        node.start()
+        wait_for("the count", lambda: node.status() and damaged(node))
+
+
 def test_a_damaged_answer_to_a_snapshot_is_counted():
     with Incident(suspects=()) as cluster:
         cluster[1].customize(DAMAGES_AN_ANSWER.format(kind="SNAPSHOT", after_hello=True))
