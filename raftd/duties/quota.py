@@ -82,14 +82,16 @@ class Quota:
         quota = config.quota * (_ALARM_CLEARS if full else 1.0)
         min_free = config.min_free_disk / (_ALARM_CLEARS if full else 1.0)
         if config.quota and self.used > quota:
+            how = "more than" if self.used > config.quota else "still too close to"
             self._raise_alarm(
-                f"its data takes {self.used} bytes, more than --quota {config.quota}",
+                f"its data takes {self.used} bytes, {how} --quota {config.quota}",
                 "delete keys or keep less history, which is accepted meanwhile, or raise --quota",
                 {"limit": "quota", "value": self.used, "cap": config.quota},
             )
         elif config.min_free_disk and self.free < min_free:
+            how = "less than" if self.free < config.min_free_disk else "still too close to"
             self._raise_alarm(
-                f"its disk has {self.free} bytes free, less than --min-free-disk "
+                f"its disk has {self.free} bytes free, {how} --min-free-disk "
                 f"{config.min_free_disk}",
                 "free space on that disk, or lower --min-free-disk",
                 {"limit": "min_free_disk", "value": self.free, "cap": config.min_free_disk},

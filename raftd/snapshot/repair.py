@@ -112,7 +112,7 @@ def choose_source(
             f"node {node.id} is outvoted, but the members that it reaches now are not a majority"
             " with one state; nothing was changed",
             hint="start the other voters, and see `raftctl verify`; if they are lost, or one has"
-            " caught up by a snapshot of another and is no witness, follow raftctl-repair(1)",
+            " caught up by a snapshot of another and is not a witness, follow raftctl-repair(1)",
             retryable=False,
         )
     lagging = node.cluster.facts().lagging

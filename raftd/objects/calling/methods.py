@@ -408,7 +408,7 @@ def check_class(kind: type) -> None:
     for base in kind.__mro__[:-1]:
         if isinstance(vars(base).get("__new__"), BuiltinFunctionType):
             raise TypeError(
-                f"{kind.__name__} cannot extend {base.__name__}, whose contents are no attributes"
+                f"{kind.__name__} cannot extend {base.__name__}, whose contents are not attributes"
                 f" and would not be stored; keep the {base.__name__} in an attribute"
             )
     for name, value in vars(kind).items():

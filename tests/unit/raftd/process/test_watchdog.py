@@ -139,6 +139,7 @@ def test_a_full_disk_refuses_writes_until_enough_space_is_free() -> None:
         if quota.error:
             assert quota.error.code == "QUOTA"
             assert f"--{limit.replace('_', '-')}" in quota.error.hint
+            assert ("too close to" in quota.error.message) == (used == 950 or free == 105)
     assert [event for event, _ in log.lines] == ["disk full", "disk has room again"] * 2
 
 
