@@ -274,10 +274,10 @@ class Versions:
             version = getattr(hosted.machine, "cluster_version_needed", lambda _: 1)(command)
             lacking = self._lacking(hosted, command, known) if known else {}
             waits_for = getattr(hosted.machine, "_raftd_unrecorded", lambda *_: "")
-            unrecorded = waits_for(command, members)
+            unrecorded = "" if lacking else waits_for(command, members)
         except Exception:
             return None  # The command is malformed, which `apply` reports.
-        if not lacking and unrecorded and self.due(name) is not None:
+        if unrecorded and self.due(name) is not None:
             text = f"the cluster is about to record {unrecorded}"
             return AdminError(Code.UNSUPPORTED, text, hint="try again", retryable=True)
         if not lacking:

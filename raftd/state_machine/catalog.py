@@ -1,7 +1,8 @@
 """Replicated records about code: the state machines in use, and each member's features."""
 
-from collections.abc import Container, Iterable, Mapping
-from functools import lru_cache
+from collections.abc import Callable, Container, Iterable, Mapping
+from typing import Final, TypeVar
+from weakref import WeakValueDictionary, ref
 
 from raftd.state_machine.write_buffer import Records
 from raftd.storage import keys
@@ -11,16 +12,37 @@ from raftwire.proto.peer_pb2 import MachineSupport, MemberSupport
 Features = Mapping[str, frozenset[str]]
 """The features of one member's own state machines, by machine."""
 
+T = TypeVar("T")
+
+_BY_HASH: Final = WeakValueDictionary[int, frozenset[str]]()
+
 
 def features_of(machines: Iterable[MachineSupport]) -> Features:
     """Return the features that a member has announced, in a form that can be compared."""
     return {machine.name: _shared(frozenset(machine.features)) for machine in machines}
 
 
-@lru_cache(256)
 def _shared(features: frozenset[str]) -> frozenset[str]:
     """Return one object for equal features, so that each proposal compares them by identity."""
-    return features
+    known = _BY_HASH.setdefault(hash(features), features)
+    return known if known == features else features
+
+
+def cached_by_features(function: Callable[..., T]) -> Callable[..., T]:
+    """Keep each result for as long as its arguments, which are sets of features, are in use.
+
+    They may have megabytes, and differ after each restart of a member.
+    """
+    results: dict[object, tuple[T, object]] = {}
+
+    def cached(*members: frozenset[str]) -> T:
+        key = id(members[0]) if len(members) == 1 else tuple(map(id, members))
+        if key not in results:
+            watchers = [ref(each, lambda _: results.pop(key, None)) for each in members]
+            results[key] = function(*members), watchers
+        return results[key][0]
+
+    return cached
 
 
 class Catalog(Records):

@@ -1,10 +1,14 @@
 """Schemas with rows of release 0.3.0, and with many classes."""
 
+import weakref
+
 import pytest
 
-from raftd.objects.apply import recording
+from raftd.objects.apply import abilities, initial, recording
 from raftd.objects.format.codec import decode
 from raftd.objects.state.runner import listing_at
+from raftd.state_machine.catalog import features_of
+from raftwire.proto.peer_pb2 import MachineSupport
 from tests.objects.changes.cluster import Cluster, Program
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -37,3 +41,13 @@ def test_many_schemas_take_several_entries(monkeypatch):
     assert len(cluster.nodes[0].machine.state.schemas) == 21
     assert max(map(len, cluster._log)) < 1100
     assert b"Job" in cluster._log[0]
+
+
+def test_no_cache_keeps_the_features_of_an_earlier_process():
+    own, other = features_of(MachineSupport(name=k, features=[f"{k}() 1"]) for k in "ab").values()
+    for parse in (abilities._announced, recording.announced, initial.announced):
+        assert parse(other) is parse(other)
+    assert initial._partial(own, other) is initial._partial(own, other)
+    gone = weakref.ref(other)
+    del other
+    assert gone() is None

@@ -6,7 +6,7 @@ A command that some member could not apply is refused before it is proposed.
 import json
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import cached_property, lru_cache
+from functools import cached_property
 from typing import NamedTuple
 
 from raftd.objects.apply import initial, recording
@@ -34,6 +34,7 @@ from raftd.objects.format.tables import is_below
 from raftd.objects.state.base import is_built_in, layout
 from raftd.objects.state.runner import built_in_methods, describe_need, fits, is_gone
 from raftd.objects.state.state import State
+from raftd.state_machine.catalog import cached_by_features
 
 
 class _Parsed(NamedTuple):
@@ -306,7 +307,7 @@ def _distinct_calls_in(batch: Command) -> list[Command]:
     ]
 
 
-@lru_cache(256)
+@cached_by_features
 def _announced(features: frozenset[str]) -> _Announced:
     found = _Announced({}, {})
     for feature in features:

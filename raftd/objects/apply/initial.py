@@ -6,7 +6,6 @@ Members announce a checksum of each initial attribute among their features.
 import json
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import lru_cache
 from typing import Final
 from zlib import crc32
 
@@ -18,6 +17,7 @@ from raftd.objects.format.tables import DICT, OBJECT, STAMP, is_below, row_at
 from raftd.objects.state import shapes
 from raftd.objects.state.base import VIEWS
 from raftd.objects.state.state import State
+from raftd.state_machine.catalog import cached_by_features
 
 _PREFIX: Final = "initial "
 
@@ -38,7 +38,7 @@ def feature(state: State) -> str:
     return _PREFIX + json.dumps(checksums, sort_keys=True, separators=(",", ":"))
 
 
-@lru_cache(256)
+@cached_by_features
 def announced(member: Features) -> dict[str, int] | None:
     """Return the checksums by path; None if the member's release announces none."""
     for each in member:
@@ -72,7 +72,7 @@ def abandoned(state: State, members: Sequence[Features]) -> list[str]:
     In an object that a method makes, only the former would write the recorded value.
     """
     recorded = shapes.recorded(state)
-    partial = _partial(tuple(members)) if recorded else {}
+    partial = _partial(*members) if recorded else {}
     changed = [at for at in partial if at in recorded and crc32(recorded[at]) not in partial[at]]
     if not changed:
         return []
@@ -80,8 +80,8 @@ def abandoned(state: State, members: Sequence[Features]) -> list[str]:
     return sorted(at for at in recorded if any(is_below(at, path) for path in around))
 
 
-@lru_cache(256)
-def _partial(members: tuple[Features, ...]) -> dict[str, set[int]]:
+@cached_by_features
+def _partial(*members: Features) -> dict[str, set[int]]:
     """Return the checksums of the attributes that only some members have."""
     each = [found for found in map(announced, members) if found is not None]
     defaults = {

@@ -24,6 +24,7 @@ from raftd.objects.state.base import attributes_of, layout
 from raftd.objects.state.shapes import SCHEMAS
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
+from raftd.state_machine.catalog import cached_by_features
 from raftd.state_machine.interface import CannotApply
 
 RECORD: Final = "@schemas"
@@ -93,7 +94,7 @@ def features(state: State) -> set[str]:
     }
 
 
-@lru_cache(256)
+@cached_by_features
 def announced(member: Features) -> dict[str, Schema]:
     """Return the schemas among the features of a member."""
     found = {}
