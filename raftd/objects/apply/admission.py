@@ -100,6 +100,31 @@ class _Admission:
             for key in own[name].parts if schema.family == schemas.OPEN_MODEL else ():
                 if key not in schema.parts or schema.parts[key].is_retired:
                     yield self._hidden_extra(name, key)
+            if isinstance(form, classes.Record) and schema.family == schemas.DATACLASS:
+                yield from self._name_clashes(form, schema, own[name])
+
+    def _name_clashes(self, form: classes.Record, schema: Schema, own: Schema) -> Iterator[str]:
+        """Check the names that a dataclass has turned from fields into attributes, or back."""
+        members = {k: v for base in form.kind.__mro__[::-1] for k, v in vars(base).items()}
+        for key in sorted(schema.parts.keys() - own.parts.keys()) if form.keeps_attributes else ():
+            if key not in members or form.stored_name(key) != key:
+                continue
+            default = schema.parts[key].default or "null"
+            if not hasattr(members[key], "__set__") and text_of(members[key]) != default:
+                yield (
+                    f"values of {form.name} carry the removed field {key}, which would hide"
+                    f" {form.name}.{key}; give that another name, or make it a property"
+                )
+        for key in sorted(own.parts.keys() - schema.parts.keys()):
+            # This member would leave the default out, while the others store their attribute.
+            value = json.loads(own.parts[key].default or "null")
+            for where, stored, _ in self._instances(form.name, f'"{key}":'):
+                if key in stored.data and stored.data[key] == value:
+                    yield (
+                        f"the new field {form.name}.{key} is already an attribute in {where}, so"
+                        " members would store it differently; give the field another name, or a"
+                        " default that the attribute never has"
+                    )
 
     def _default_in_new_shape(self, name: str, key: str, default: str) -> str:
         """Look for a changed default in the new attributes of nested objects.

@@ -183,6 +183,15 @@ def read(
     return carried.carry(form.read(initial | data), _to_carry(form, data, schema, text, parse))
 
 
+def carry_foreign(
+    form: classes.Form, instance: Any, defaults: dict[str, Any], noted: dict[str, Any]
+) -> Any:
+    """Let a client's instance carry the defaults and `CARRIED` fields that its class lacks."""
+    foreign = {name: each for name, each in (defaults | noted).items() if name not in form.name_set}
+    values = foreign | carried.carried_by(instance).values
+    return carried.carry(instance, carried.Carried(values, {}, unconfirmed=frozenset(defaults)))
+
+
 def _read_by_hook(form: classes.Hooks, stored: Stored) -> Any:
     # The hook may change its argument, which a member that then fails must keep as it is.
     try:
@@ -240,7 +249,8 @@ def _to_carry(
             default = _value(part.default, parse)
             is_default = text(value) == text(default)
             # In an entry also the default, which tells a stored instance from one built anew.
-            is_shared = applying.features.in_entry and not part.is_retired
+            # Elsewhere it tells the field from an attribute, whose class an argument would need.
+            is_shared = not part.is_retired if applying.features.in_entry else form.keeps_attributes
             if is_shared or not (is_default and part.default == part.first):
                 values[name] = value
             if not is_default:
