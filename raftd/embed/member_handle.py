@@ -85,18 +85,21 @@ class MemberHandle:
         self.failure: BaseException | None = None
         self.closed = False
         self._ended_outvoted: AdminError | None = None
+        self._verdicts_at_start = self._verdicts_at_stop = 0
         self._pid = 0
         self._thread = 0
         self._lock = new_rlock()  # No work is handed to a member that was withdrawn.
 
     def publish(self, member: Member) -> None:
         """Record that the member runs in this thread."""
+        self._verdicts_at_start = self._verdicts_at_stop
         self.member, self.closed = member, False
         self._pid, self._thread = os.getpid(), threading.get_ident()
 
     def withdraw(self) -> None:
         with self._lock:
             self._ended_outvoted = self.outvoted_error()
+            self._verdicts_at_stop = self.times_outvoted
             self.member, self.closed = None, True
 
     def forked(self) -> None:
@@ -135,6 +138,17 @@ class MemberHandle:
             return self._ended_outvoted and self._ended_outvoted.with_traceback(None)
         view = member.consensus.cluster
         return view.outvoted_error() if view.outvoted_at else None
+
+    def inherit_verdict(self, former: "MemberHandle") -> None:
+        """Refuse reads until the start if an object still has the state of an outvoted member."""
+        self._ended_outvoted = self._ended_outvoted or former.outvoted_error()
+
+    @property
+    def times_outvoted(self) -> int:
+        """The sum of `ClusterView.times_outvoted` over all starts."""
+        if (member := self.member) is None:
+            return self._verdicts_at_stop
+        return self._verdicts_at_start + member.consensus.cluster.times_outvoted
 
     def not_running(self) -> AdminError:
         if self._pid == os.getpid():

@@ -56,6 +56,7 @@ class NodeLink(ObjectRoute):
         self._name = name
         self._prepared = asyncio.Event()
         self._is_postponed = False  # Some member lacks the object, so its values are not stored.
+        self._inherited_verdicts = 0  # Of the object's former nodes.
         self._batches = batches
         self._batcher = Batcher(access, machine, name, timeout)
 
@@ -68,8 +69,7 @@ class NodeLink(ObjectRoute):
 
     @property
     def times_outvoted(self) -> int:
-        member = self.access.member
-        return 0 if member is None else member.consensus.cluster.times_outvoted
+        return self._inherited_verdicts + self.access.times_outvoted
 
     def require_sound(self) -> None:
         # A call must still read: an outvoted member applies the log.
@@ -90,6 +90,9 @@ class NodeLink(ObjectRoute):
             )
         if link.local:
             self._state.history.reset(0)
+        elif isinstance(link, NodeLink):
+            self.access.inherit_verdict(link.access)
+        self._inherited_verdicts = link.times_outvoted - self.access.times_outvoted
         self._state.link = self
         self._machine.node_id = self.access.node_id
 

@@ -126,6 +126,18 @@ def test_its_program_cannot_read_attributes_or_items_either(start):
     assert (shop.balance, int(shop.sales), shop.prices["tea"]) == (105, 2, 100)
 
 
+def test_its_object_stays_withheld_until_the_next_node_starts(start, tmp_path):
+    cluster = start(size=3, objects={"shop": Shop})
+    shop = cluster.object(3, "shop")
+    outvote(cluster, 3)
+    cluster.stop(3)
+    node = raftd.BlockingNode(3, {3: cluster.peers[3]}, data_dir=tmp_path, objects={"shop": shop})
+    check_refused(lambda: shop.balance, shop.total)
+    with node:
+        assert shop.total.blocking() == 0
+    assert shop.balance == 0
+
+
 def test_a_watch_gets_no_change_of_the_former_state(start):
     cluster = start(size=3, objects={"shop": Shop})
     cluster.sync()
@@ -139,8 +151,8 @@ def test_a_watch_gets_no_change_of_the_former_state(start):
     assert next(watch).value == 105
 
 
-def test_a_watch_that_has_fetched_wrong_changes_reports_the_verdict_and_the_repair(start):
-    cluster = start(size=3, objects={"shop": Shop})
+def outvote_after_fetching(cluster):
+    """Return the object of node 3, and two watches that have fetched its wrong changes."""
     cluster.sync()
     shop = cluster.object(3, "shop")
     busy, asleep = raftd.Watch(shop), raftd.Watch(shop)
@@ -152,6 +164,12 @@ def test_a_watch_that_has_fetched_wrong_changes_reports_the_verdict_and_the_repa
     assert next(busy).value == next(asleep).value == 900
     cluster.restart(2)
     cluster.wait_for(lambda: is_outvoted(cluster, 3))
+    return shop, busy, asleep
+
+
+def test_a_watch_that_has_fetched_wrong_changes_reports_the_verdict_and_the_repair(start):
+    cluster = start(size=3, objects={"shop": Shop})
+    shop, busy, asleep = outvote_after_fetching(cluster)
     check_refused(lambda: next(busy))
     cluster.node(3).client.repair()
     for watch in (busy, asleep):
@@ -159,6 +177,31 @@ def test_a_watch_that_has_fetched_wrong_changes_reports_the_verdict_and_the_repa
             next(watch)
     shop.sell("jam", 5)
     assert next(busy).value == next(asleep).value == 105
+
+
+def test_a_watch_reports_the_repair_after_a_restart_too(start):
+    cluster = start(size=3, objects={"shop": Shop})
+    shop, first, second = outvote_after_fetching(cluster)
+    node = cluster.node(3)
+    node.client.repair()
+    node.close()
+    assert not list(first)
+    node.start()
+    with pytest.raises(raftd.ChangesLost):
+        next(first)
+    cluster.restart(3, objects={"shop": lambda: shop})
+    cluster.sync()
+    with pytest.raises(raftd.ChangesLost):
+        next(second)
+    shop.sell("jam", 5)
+    assert next(first).value == next(second).value == 105
+
+
+def test_a_watch_ends_when_its_outvoted_node_is_closed(start):
+    cluster = start(size=3, objects={"shop": Shop})
+    _, watch, _ = outvote_after_fetching(cluster)
+    cluster.stop(3)
+    assert not list(watch)
 
 
 def test_a_long_answer_of_the_former_state_is_not_continued(start, monkeypatch):

@@ -115,7 +115,7 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
             self._read_up_to = 0  # The object was given to a node, whose revisions start over.
         self._link = link
         checked = time.monotonic()
-        while not self._pending and not self._closed:
+        while not self._pending and not self._has_ended():
             self._check_not_repaired()
             since = self._delivered = self._read_up_to
             if fresh := time.monotonic() - checked > IDLE_SECONDS:
@@ -134,7 +134,7 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
             self._pending.extend(Change(*fields) for fields in changes)
             if self._read_up_to == since:
                 yield Pause(since, _PAUSE_SECONDS)
-        if self._closed:
+        if not self._pending or self._has_ended():
             return None
         link.require_sound()
         self._check_not_repaired()
@@ -142,6 +142,11 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
         if self._pending and self._pending[0].revision != change.revision:
             self._delivered = change.revision
         return change
+
+    def _has_ended(self) -> bool:
+        """Return whether it is closed, or its node is and the fetched changes may be wrong."""
+        link = self._link
+        return self._closed or (link.closed and link.times_outvoted > self._times_outvoted)
 
     def _check_not_repaired(self) -> None:
         """Raise if the node was outvoted meanwhile: a repair can end at the same revision."""
@@ -152,4 +157,3 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
             self._times_outvoted = times
             self._read_up_to = place_of(self._target).state.history.revision
             raise ChangesLost(self._read_up_to)
-        self._times_outvoted = times
