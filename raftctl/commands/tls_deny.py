@@ -64,9 +64,9 @@ def deny(
     denied = list(result.denied)
     members = _wait_for_members(session, reply.index) if clients else []
     lagging = [each.id for each in members if each.status.applied < reply.index]
-    outvoted = _reporting(members, "outvoted")
-    # Sound members report this of an outvoted one too, which may be down.
-    differing = [] if lagging or outvoted else _reporting(members, "data_differs")
+    outvoted = [each.id for each in members if _count(each, "outvoted")]
+    # Sound members report this too, once for each outvoted one.
+    differing = [each.id for each in members if _count(each, "data_differs") > len(outvoted)]
     unconfirmed = sorted({*lagging, *outvoted, *differing})
     data = {"denied": denied, "unconfirmed": unconfirmed}
     if unconfirmed:
@@ -160,13 +160,9 @@ def _listed_as(session: Session, entries: list[str], typed: tuple[str, ...]) -> 
     return found
 
 
-def _reporting(members: list[MemberAnswer], cause: str) -> list[int]:
-    """Return the members whose health has this cause."""
-    return [
-        each.id
-        for each in members
-        if any(reason.cause == cause for reason in each.status.health.reasons)
-    ]
+def _count(member: MemberAnswer, cause: str) -> int:
+    """Return how many problems in a member's health have this cause."""
+    return sum(reason.cause == cause for reason in member.status.health.reasons)
 
 
 def _wait_for_members(session: Session, index: int) -> list[MemberAnswer]:

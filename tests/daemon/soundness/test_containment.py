@@ -238,6 +238,14 @@ def test_disputed_members_confirm_no_denial_either():
     assert "raftctl verify" in error["hint"]
 
 
+def test_a_voter_that_is_down_does_not_hide_the_dispute_from_a_denial():
+    with Incident() as disputed:
+        disputed.start_in_dispute()
+        error = raftctl("tls", "deny", "thief", node=disputed[1], expect=7)
+    assert "not confirmed on node 1,2,3;" in error["message"]
+    assert "raftctl verify" in error["hint"]
+
+
 def test_it_is_not_given_the_leadership(cluster):
     for node in cluster.nodes.values():
         error = raftctl("transfer-leader", 3, node=node, expect=4)
