@@ -65,7 +65,7 @@ class ObjectRoute(ABC):
 
     @property
     def times_outvoted(self) -> int:
-        """How often the node in this process was outvoted since its start; 0 unless it runs."""
+        """Rises whenever a node of this object is outvoted, or starts so; 0 for a client."""
         return 0
 
     def require_sound(self) -> None:  # noqa: B027  (only a node can be outvoted)
