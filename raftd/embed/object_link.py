@@ -204,13 +204,12 @@ class NodeLink(ObjectRoute):
     # --- calls and reads ----------------------------------------------------------------------
 
     def invoke(self, call: ObjectCall) -> Any:
-        return result_of(self.access.wait(self._propose(call)))
+        return result_of(self.access.wait(self._propose(call)), self._state.schemas)
 
     async def invoke_async(self, call: ObjectCall) -> Any:
         work = self._propose(call)
-        return result_of(
-            await (work if self.access.in_own_thread else self.access.wait_async(work))
-        )
+        result = await (work if self.access.in_own_thread else self.access.wait_async(work))
+        return result_of(result, self._state.schemas)
 
     async def _propose(self, call: ObjectCall) -> bytes | None:
         """Return the result of a call; None if it was too long to keep for a retry."""

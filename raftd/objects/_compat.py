@@ -119,12 +119,14 @@ class _Attached(LocalLink):
 
     def invoke(self, call: ObjectCall) -> Any:
         answer = self._propose(call.command_v1(self._state.machine.seen))
-        return outcome(answer) if isinstance(answer, bytes) else _await_outcome(answer)
+        if isinstance(answer, bytes):
+            return outcome(answer, self._state.schemas)
+        return _await_outcome(answer, self._state)
 
     async def invoke_async(self, call: ObjectCall) -> Any:
         result = self.invoke(call)
         return await result if inspect.isawaitable(result) else result
 
 
-async def _await_outcome(answer: Awaitable[bytes]) -> Any:
-    return outcome(await answer)
+async def _await_outcome(answer: Awaitable[bytes], state: State) -> Any:
+    return outcome(await answer, state.schemas)

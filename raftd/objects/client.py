@@ -11,12 +11,14 @@ from raftd.objects.calling.local import capture
 from raftd.objects.calling.methods import check_timeout
 from raftd.objects.calling.retries import Retries, Steps, result_of, send_call
 from raftd.objects.format.batch import EMPTY_BATCH
-from raftd.objects.format.calls import ObjectCall, checksum_in, outcome
+from raftd.objects.format.calls import ObjectCall, checksum_in, outcome, schemas_id_in
+from raftd.objects.format.codec import parse_text, text_of
 from raftd.objects.format.features import ROWS_VERSION, features_at
+from raftd.objects.format.schemas import Schema
 from raftd.objects.proxy import RemoteRoute, make_proxies
 from raftd.objects.state.base import Stateful
 from raftd.objects.state.link import CALL_TIMEOUT, Pause
-from raftd.objects.state.runner import NODE
+from raftd.objects.state.runner import NODE, SCHEMAS
 from raftwire import AsyncClient, Client, admin
 from raftwire.errors import AdminError, Code
 from raftwire.steps import run_steps, run_steps_async
@@ -28,6 +30,8 @@ _POLL_SECONDS: Final = 0.05
 
 _Step = admin.Call[Any] | float
 """A request, or seconds to wait."""
+
+_Schemas = dict[str, Schema]
 
 
 class ObjectClient:
@@ -122,6 +126,7 @@ class _ClientLink(RemoteRoute):
         self.timeout = client._timeout
         self._node_id = self._cluster_version = 0  # Known from the first call on.
         self._seen: tuple[int, ...] = ()  # See `Command.seen`.
+        self._schemas: tuple[str, _Schemas] = "", {}  # The last that were fetched, and their id.
 
     @property
     def closed(self) -> bool:
@@ -149,13 +154,20 @@ class _ClientLink(RemoteRoute):
     # --- calls --------------------------------------------------------------------------------
 
     def invoke(self, call: ObjectCall) -> Any:
-        return result_of(run_steps(self._call(call), self._perform_step))
+        return result_of(*run_steps(self._call(call), self._perform_step))
 
     async def invoke_async(self, call: ObjectCall) -> Any:
-        return result_of(await run_steps_async(self._call(call), self._perform_step_async))
+        return result_of(*await run_steps_async(self._call(call), self._perform_step_async))
 
-    def _call(self, call: ObjectCall) -> Steps[bytes | None]:
-        return send_call(Retries(call, self.timeout, (1, *self._seen)), self)
+    def _call(self, call: ObjectCall) -> Steps[tuple[bytes | None, _Schemas]]:
+        retries = Retries(call, self.timeout, (1, *self._seen))
+        result = yield from send_call(retries, self)
+        while True:
+            try:
+                return result, (yield from self._schemas_for(result or b"", retries))
+            except AdminError as error:
+                retries.note_answer()
+                yield from self.back_off(retries, error)
 
     def prepare_call(self, retries: Retries) -> Steps[int]:
         call, known = retries.call, features_at(self._cluster_version)
@@ -196,22 +208,44 @@ class _ClientLink(RemoteRoute):
     # --- reads --------------------------------------------------------------------------------
 
     def read(self, call: ObjectCall, fresh: bool) -> Any:
-        return outcome(run_steps(self._read(call, fresh), self._perform_step))
+        return outcome(*run_steps(self._read(call, fresh), self._perform_step))
 
     async def read_async(self, call: ObjectCall, fresh: bool) -> Any:
-        return outcome(await run_steps_async(self._read(call, fresh), self._perform_step_async))
+        return outcome(*await run_steps_async(self._read(call, fresh), self._perform_step_async))
 
     def read_once(self, call: ObjectCall) -> Any:
-        steps = self._ask(call, True, Retries(call, self.timeout))
-        return outcome(run_steps(steps, self._perform_step))
+        steps = self._attempt_read(call, True, Retries(call, self.timeout))
+        return outcome(*run_steps(steps, self._perform_step))
 
-    def _read(self, call: ObjectCall, fresh: bool) -> Steps[bytes]:
+    def _read(self, call: ObjectCall, fresh: bool) -> Steps[tuple[bytes, _Schemas]]:
         retries = Retries(call, self.timeout)
         while True:
             try:
-                return (yield from self._ask(call, fresh, retries))
+                return (yield from self._attempt_read(call, fresh, retries))
             except AdminError as error:
                 yield from self.back_off(retries, error)
+
+    def _attempt_read(
+        self, call: ObjectCall, fresh: bool, retries: Retries
+    ) -> Steps[tuple[bytes, _Schemas]]:
+        answer = yield from self._ask(call, fresh, retries)
+        return answer, (yield from self._schemas_for(answer, retries))
+
+    def _schemas_for(self, answer: bytes, retries: Retries) -> Steps[_Schemas]:
+        """Return the schemas with which an answer was written, or later ones."""
+        if not (wanted := schemas_id_in(answer)):
+            return {}
+        known, schemas = self._schemas
+        # A stale read needs no quorum, but may reach a member that lags.
+        for fresh in (False, True):
+            if known != wanted:
+                call = ObjectCall(SCHEMAS, "", (), {})
+                known, texts = outcome((yield from self._ask(call, fresh, retries)))
+                schemas = {
+                    k: Schema.parse(text, (text_of, parse_text)) for k, text in texts.items()
+                }
+                self._schemas = known, schemas
+        return schemas
 
     def _ask(self, call: ObjectCall, fresh: bool, retries: Retries) -> Steps[bytes]:
         """Make one attempt at a read, whose answer comes in chunks if it is long."""

@@ -41,7 +41,12 @@ ROWS = {
         "pydantic model: a default changes",
         "frozen dataclass: a factory changes",
     ],
-    "a field with a default is removed": ["frozen pydantic model: a field is removed"],
+    "a field with a default is removed": [
+        "frozen pydantic model: a field is removed",
+        "dataclass: a field becomes a method",
+        "dataclass: a constant becomes a field",
+        "frozen dataclass: a property becomes a field",
+    ],
     "a field without a default": [
         "dataclass: a field without a default is added",
         "dataclass: a field without a default is removed",

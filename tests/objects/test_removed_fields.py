@@ -4,7 +4,8 @@ import dataclasses
 
 import pytest
 
-from raftd.objects.format.codec import decode, encode
+from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome, success
+from raftd.objects.format.codec import encode
 from raftd.objects.state.runner import run_read
 from tests.objects.changes.cluster import Cluster, Refused
 from tests.objects.test_carried_fields import _FROZEN, _MODEL, _PLAIN, _TUPLE, deploy, source
@@ -21,7 +22,7 @@ def read(node, client):
     node.program.enter()
     answer = encode(run_read(node.machine.state, "jobs.get", ["job"], {}), "")
     client.program.enter()
-    return decode(answer)
+    return outcome(success(answer), node.machine.state.schemas)
 
 
 @pytest.mark.parametrize("asked", [0, 2])
@@ -61,6 +62,27 @@ def test_a_removed_field_may_not_hide_a_part_of_its_class(body):
         deploy(cluster, source(_PLAIN, harmless), cluster.nodes)
     with pytest.raises(Refused, match=r"would hide Job\.b"):
         deploy(cluster, "import functools" + source(_PLAIN, body), cluster.nodes)
+
+
+def test_a_method_pickles_a_value_without_the_class_of_a_removed_field():
+    color = "import enum, raftd\nColor = raftd.storable(enum.Enum('Color', 'RED BLUE'))"
+    cluster = Cluster(color + source(_FROZEN, "b: Color = Color.RED"))
+    run(cluster, "self.put('job', Job(1, Color.BLUE))")
+    deploy(cluster, source(_FROZEN), cluster.nodes[2:])
+    assert run(cluster, "pickle.loads(pickle.dumps(job))").b.name == "BLUE"
+    assert len(cluster.running()) == 3
+
+
+def test_a_field_does_not_hide_the_method_of_a_client():
+    cluster = Cluster(source(_PLAIN, "b: int = 3"))
+    node, client = cluster.nodes[0], Cluster(source(_PLAIN, "def b(self): return 1")).nodes[0]
+    run(cluster, "self.put('job', Job(1, 5))")
+    job = read(node, client)
+    assert job.b() == 1
+    command = ObjectCall(MethodSpec(outcome, "put", ""), "", ("new", job), {}).command()
+    node.program.enter()
+    cluster.propose(node, command)
+    assert run(cluster, "new.b") == 5
 
 
 def test_an_attribute_becomes_a_field_only_with_a_default_that_it_never_has():

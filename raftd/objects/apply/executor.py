@@ -221,12 +221,13 @@ class Executor:
             is_ordinary = isinstance(error, Exception) and not isinstance(error, MemoryError)
             if not is_ordinary and not self._is_due_to_call(error, revision, again):
                 raise
-            return _Attempt(failure(error), None)
+            return _Attempt(failure(error, self._state.schemas_id), None)
         if value == b"null":
             return _Attempt(b"", transaction)
         # Versions of a class differ in these, and must end a batch at the same call. Its callers
         # run in the process of a member, and fill in that member's defaults.
-        return _Attempt(success(without_defaults(value) if in_batch else value), transaction)
+        value = without_defaults(value) if in_batch else value
+        return _Attempt(success(value, self._state.schemas_id), transaction)
 
     def _is_due_to_call(
         self, error: BaseException, revision: int, again: Callable[[], Command]

@@ -69,7 +69,7 @@ class Queries:
         try:
             answer = _Answer(self._read(parse_command(request[1:], is_read=True)))
         except Exception as error:
-            answer = _Answer(iter([failure(error)]))
+            answer = _Answer(iter([failure(error, self._state.schemas_id)]))
         chunk, is_last = answer.next_chunk()
         return chunk if is_last else self._keep(secrets.token_hex(8).encode(), answer, chunk)
 
@@ -86,9 +86,10 @@ class Queries:
         _, spec, _ = find_read(state, call.name)
         if spec is ATTRIBUTE and call.args == ["items"]:
             if listing := listing_at(state, join(path, "items"), "items"):
-                return success_in_fragments(chain([b'["",'], listing.json(), [b"]"]))
+                pair = chain([b'["",'], listing.json(), [b"]"])
+                return success_in_fragments(pair, state.schemas_id)
         elif spec.listing and (listing := listing_at(state, join(path, "items"), spec.listing)):
-            return success_in_fragments(listing.json())
+            return success_in_fragments(listing.json(), state.schemas_id)
         value = run_read(state, call.name, call.args, call.kwargs)
         where = f"the result of {call.name}"
-        return iter([success(encode(value, where, quiet=True, exact=call.exact))])
+        return iter([success(encode(value, where, quiet=True, exact=call.exact), state.schemas_id)])

@@ -12,13 +12,14 @@ The steps need only the key in an error, so a program can repeat the call on any
 
 import re
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 from zlib import crc32
 
 from raftd.objects.format.batch import results_in
 from raftd.objects.format.calls import ObjectCall, outcome
 from raftd.objects.format.features import ROWS_VERSION, features_at
+from raftd.objects.format.schemas import Schema
 from raftd.state_machine.sessions import KEPT_MS
 from raftwire.admin import new_key
 from raftwire.errors import AdminError, Code, Outcome
@@ -80,6 +81,7 @@ class Retries:
         self.batch_key, self._position = "", 0
         self.has_tried = False
         self._is_repetition = False  # The key is from an error with an unknown outcome.
+        self._is_answered = False
         if not self.key:
             self.key = "" if call.spec.readonly else new_key()
         elif found := _KEY_IN_ERROR.fullmatch(self.key):
@@ -170,6 +172,11 @@ class Retries:
             raise self._final(error) from None
         return delay
 
+    def note_answer(self) -> None:
+        """Let further errors have the key, by which the caller can get the same answer again."""
+        self._is_answered, self._forms, self._first_refusal = True, [], None
+        self._is_repetition = True
+
     @property
     def _may_have_run(self) -> bool:
         """Whether the outcome of an attempt is unknown, including one before this call."""
@@ -177,7 +184,7 @@ class Retries:
 
     def _final(self, error: AdminError) -> AdminError:
         # A refusal of the entry itself is definite: an earlier attempt would have had the same.
-        if error.code == Code.REFUSED or not self._may_have_run:
+        if (error.code == Code.REFUSED and not self._is_answered) or not self._may_have_run:
             return error
         key = self.call.idempotency_key or "/".join(
             ("call", self.key, ".".join(map(str, (self.version, *self._caller))))
@@ -250,7 +257,7 @@ def key_reused() -> AdminError:
     )
 
 
-def result_of(result: bytes | None) -> Any:
+def result_of(result: bytes | None, schemas: Mapping[str, Schema]) -> Any:
     """Return the result of an applied call, or raise its exception."""
     if not result:
         raise AdminError(
@@ -259,4 +266,4 @@ def result_of(result: bytes | None) -> Any:
             hint="read the object to see the call's effect",
             outcome=Outcome.APPLIED,
         )
-    return outcome(result)
+    return outcome(result, schemas)

@@ -4,17 +4,21 @@ A command is the JSON list ``[name, args, kwargs, seen]``, and a result ``[text,
 From cluster version 2 on, each may have a further element with details, and the name may be a path
 such as ``stock.set``. An ordinary call is the same bytes at both versions, so that its idempotency
 key stays valid when the cluster is upgraded. From version 3 on, text need not be escaped as ASCII.
+
+From version 4 on, a result with instances of declared classes has the id of the recorded schemas
+among its details, so that a client knows when to fetch them.
 """
 
 import copy
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.format.codec import (
+    CLASS_BYTES,
     TAG,
     Need,
     Unreadable,
@@ -31,7 +35,9 @@ from raftd.objects.format.codec import (
     without_notes,
 )
 from raftd.objects.format.failures import describe, rebuild
+from raftd.objects.format.features import applying
 from raftd.objects.format.listing import Part
+from raftd.objects.format.schemas import Schema
 
 INITIALIZE: Final = "@initialize"
 """Name of the command that stores the initial values from ``__init__``."""
@@ -43,8 +49,11 @@ NOT_A_CALL: Final = 'this is not a call of a method: write ["name", [args], {key
 COMMAND_DEPTH_MAX: Final = 900
 """Levels of JSON in a command, which every supported version of Python can parse."""
 
-_TAGGED: Final = b', {"tagged": true}'
-_CHECKSUM: Final = re.compile(rb', "", (\d+)(, \{"tagged": true\})?\]$')
+_TAGGED_END: Final = b'"tagged": true}]'
+_SUCCESS_END: Final = re.compile(
+    rb', "", (\d+)(?:, \{(?:"schemas": "(\w+)", )?"tagged": true\})?\]$'
+)
+_SUCCESS_END_BYTES: Final = 70
 _NONE_PREFIX: Final = b'["null", "", '
 NO_RESULT: Final = _NONE_PREFIX + b"0]"
 """The result of a call that has returned None."""
@@ -230,18 +239,24 @@ def parse_command(data: bytes, *, is_read: bool = False, needs: set[Need] | None
     raise ValueError(NOT_A_CALL)
 
 
-def success(value: bytes) -> bytes:
+def success(value: bytes, schemas_id: str = "") -> bytes:
     """Return the result of a call that has returned the encoded ``value``."""
-    details = _TAGGED if is_tagged(value) else b""
-    return b'[%b, "", 0%b]' % (encode(value.decode(), ""), details)
+    end = _details(schemas_id if CLASS_BYTES in value else "") if is_tagged(value) else b"]"
+    return b'[%b, "", 0%b' % (encode(value.decode(), ""), end)
 
 
-def success_in_fragments(value: Iterable[bytes]) -> Iterator[bytes]:
+def _details(schemas_id: str) -> bytes:
+    """Return the end of a result whose value has tags."""
+    schemas = b'"schemas": "%b", ' % schemas_id.encode() if schemas_id else b""
+    return b", {" + schemas + _TAGGED_END
+
+
+def success_in_fragments(value: Iterable[bytes], schemas_id: str) -> Iterator[bytes]:
     """Yield the result of a call that has returned these fragments of JSON."""
     yield b'["'
     for fragment in value:
         yield encode(fragment.decode(), "")[1:-1]
-    yield b'", "", 0, {"tagged": true}]'
+    yield b'", "", 0' + _details(schemas_id)
 
 
 def with_checksum(result: bytes, checksum: int) -> bytes:
@@ -254,17 +269,29 @@ def with_checksum(result: bytes, checksum: int) -> bytes:
 
 def checksum_in(result: bytes) -> int | None:
     """Return the checksum in the result of a single call; None if it has raised."""
-    found = _CHECKSUM.search(result[-50:])
+    found = _SUCCESS_END.search(result[-_SUCCESS_END_BYTES:])
     return int(found[1]) if found else None
 
 
-def failure(error: BaseException) -> bytes:
+def schemas_id_in(result: bytes) -> str:
+    """Return the id of the schemas with which a result was written; empty if it needs none."""
+    if result.endswith(_TAGGED_END) and (
+        found := _SUCCESS_END.search(result[-_SUCCESS_END_BYTES:])
+    ):
+        return (found[2] or b"").decode()
+    return str(parse(result)[3].get("schemas", "")) if is_failure(result) else ""
+
+
+def failure(error: BaseException, schemas_id: str = "") -> bytes:
     """Return the result of a call that has raised."""
     try:
         text = str(error)
     except Exception:
         text = ""
-    return json.dumps([text, type(error).__name__, 0, describe(error)]).encode()
+    details = describe(error)
+    if schemas_id and ("typed_args" in details or "typed_attributes" in details):
+        details = {"schemas": schemas_id, **details}
+    return json.dumps([text, type(error).__name__, 0, details]).encode()
 
 
 def is_failure(result: bytes) -> bool:
@@ -286,16 +313,22 @@ def portable(result: bytes) -> bytes:
         with suppress(ValueError, TypeError, LookupError, AttributeError, RecursionError):
             if is_failure(line):
                 lines[number] = parse(line)[1].encode()
-            elif line.endswith(_TAGGED + b"]"):
+            elif line.endswith(_TAGGED_END):
                 text, _, checksum, _ = parse(line)
                 lines[number] = b"%d %b" % (checksum, without_defaults(text.encode()))
     return b"\n".join(lines)
 
 
-def outcome(result: bytes) -> Any:
+def outcome(result: bytes, schemas: Mapping[str, Schema] | None = None) -> Any:
     """Decode a result: return the call's value, or raise its exception."""
     if result.startswith(_NONE_PREFIX):
         return None
+    if schemas and result.endswith(b"}]"):
+        outer, applying.schemas = applying.schemas, schemas
+        try:
+            return outcome(result)
+        finally:
+            applying.schemas = outer
     text, error, _, *details = parse(result)
     if error:
         raise rebuild(error, text, details[0] if details else {})

@@ -38,8 +38,6 @@ class Carried(NamedTuple):
     unusual: frozenset[str] = frozenset()  # Those that do not have their default.
     # Those that ``dataclasses.replace`` gives their default again.
     uncopied: frozenset[str] = frozenset()
-    # Those that the schema may lack, so that an attribute of that name must stay an attribute.
-    unconfirmed: frozenset[str] = frozenset()
 
 
 NOTHING: Final = Carried({}, {})
@@ -177,13 +175,12 @@ class _FieldsOf(dict[str, Any]):
 def _replaced(instance: Any) -> Carried:
     """Return the fields that ``dataclasses.replace`` would pass on if the class had them."""
     _count_listing(instance, -1)
-    values, distinct, unusual, uncopied, unconfirmed = carried_by(instance)
+    values, distinct, unusual, uncopied = carried_by(instance)
     return Carried(
         {name: value for name, value in values.items() if name not in uncopied},
         {name: place for name, place in distinct.items() if name not in uncopied},
         unusual - uncopied,
         uncopied,
-        unconfirmed,
     )
 
 

@@ -548,6 +548,12 @@ class Unknown:
     def __deepcopy__(self, memo: object) -> "Unknown":
         return self
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Let an instance be pickled with the fields that it only carries."""
+        if applying.version and not applying.features.records_schemas:
+            self._lack()
+        return Unknown, (self._raftd_payload, self._raftd_notes, self._raftd_damage)
+
 
 @overload
 def storable(

@@ -541,9 +541,7 @@ class _Encoder:
             if name in form.defaults and _is_default(fields[name], form.defaults[name])
         }
         payload = [form.name, fields, *([_defaults_part(_dumps(defaults))] if defaults else [])]
-        foreign = kept.values and sorted(
-            kept.values.keys() - form.name_set - kept.unconfirmed.intersection(fields)
-        )
+        foreign = kept.values and sorted(kept.values.keys() - form.name_set)
         if not foreign or applying.features.in_entry:
             return {TAG: ["class", payload]}
         values = {
@@ -656,13 +654,8 @@ class _Decoder:
                     defaults |= self._value(found[CARRIED])
                 stored = instances.normalize(stored, defaults, schema, self._value)
                 payload = [name, stored.data]
-            elif form is not None and (rest or CARRIED in found):
+            elif form is not None and rest:
                 data = {key: defaults[key] for key in form.names if key in defaults} | data
-                has_more = CARRIED in found or not form.name_set.issuperset(defaults)
-                if has_more and self._needs is None and not applying.features.in_entry:
-                    kept = self._value(found[CARRIED]) if CARRIED in found else {}
-                    made = self._read(form, stored._replace(data=kept | data), None)
-                    return instances.carry_foreign(form, made, defaults, kept)
                 stored = stored._replace(data=data)
             # A hook would make another value of a placeholder than other members get.
             is_hooked = schema is not None and isinstance(form, classes.Hooks)

@@ -180,16 +180,18 @@ def read(
     if data.keys() == form.name_set and (schema is None or schema.parts.keys() == data.keys()):
         return form.read(data)
     initial = {name: form.initial(name) for name in form.names if name not in data}
-    return carried.carry(form.read(initial | data), _to_carry(form, data, schema, text, parse))
+    kept = _to_carry(form, data, schema, text, parse)
+    if kept.values and form.keeps_attributes and not applying.features.in_entry:
+        # A member whose method a field would hide is refused at its start, but a client is not.
+        hiding = [name for name in kept.values.keys() - form.name_set if _is_method(form, name)]
+        data = {name: value for name, value in data.items() if name not in hiding}
+    return carried.carry(form.read(initial | data), kept)
 
 
-def carry_foreign(
-    form: classes.Form, instance: Any, defaults: dict[str, Any], noted: dict[str, Any]
-) -> Any:
-    """Let a client's instance carry the defaults and `CARRIED` fields that its class lacks."""
-    foreign = {name: each for name, each in (defaults | noted).items() if name not in form.name_set}
-    values = foreign | carried.carried_by(instance).values
-    return carried.carry(instance, carried.Carried(values, {}, unconfirmed=frozenset(defaults)))
+def _is_method(form: classes.Form, name: str) -> bool:
+    """Return whether a class has a method or a cached property of this name."""
+    member = next((vars(base)[name] for base in form.kind.__mro__ if name in vars(base)), None)
+    return hasattr(member, "__get__") and not hasattr(member, "__set__")
 
 
 def _read_by_hook(form: classes.Hooks, stored: Stored) -> Any:
@@ -249,9 +251,10 @@ def _to_carry(
             default = _value(part.default, parse)
             is_default = text(value) == text(default)
             # In an entry also the default, which tells a stored instance from one built anew.
-            # Elsewhere it tells the field from an attribute, whose class an argument would need.
-            is_shared = not part.is_retired if applying.features.in_entry else form.keeps_attributes
-            if is_shared or not (is_default and part.default == part.first):
+            is_shared = applying.features.in_entry and not part.is_retired
+            # Outside a method it tells the field from an attribute, whose class an argument needs.
+            is_ambiguous = form.keeps_attributes and applying.transaction is None
+            if is_shared or is_ambiguous or not (is_default and part.default == part.first):
                 values[name] = value
             if not is_default:
                 unusual.add(name)

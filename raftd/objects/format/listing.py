@@ -83,7 +83,7 @@ class Listing:
         yield from islice(self.value(), 1, None)
 
     def _completed(self) -> Iterator[bytes]:
-        """Yield the values for a client, which does not know what a missing field means."""
+        """Yield the values for a client; one of 0.3.0 does not know what a missing field means."""
         lacking: list[str] = []
 
         def check(found: dict[str, Any]) -> dict[str, Any]:

@@ -6,11 +6,12 @@ and no key of a set is ever rewritten.
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
+from zlib import crc32
 
 FEATURE_PREFIX: Final = "schema "
 
@@ -124,6 +125,17 @@ def _parse(text: str) -> tuple[str, dict[str, Part], int, str]:
         if family == FLAG and not (values and type(values[0]) is int and values[0] > 0):
             raise ValueError(text)
     return family, parts, number, "".join(hashing)
+
+
+def of_records(recorded: Mapping[str, Schema]) -> dict[str, str]:
+    """Return the schemas that a client needs, as text: those of the classes with fields."""
+    return {name: each.text() for name, each in sorted(recorded.items()) if each.family in RECORDS}
+
+
+def id_of(recorded: Mapping[str, Schema]) -> str:
+    """Return a checksum of `of_records`, of a fixed length; empty if there are none."""
+    texts = of_records(recorded)
+    return f"{crc32(json.dumps(texts).encode()):08x}" if texts else ""
 
 
 def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> Schema | None:

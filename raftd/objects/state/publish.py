@@ -14,7 +14,7 @@ from raftd.objects.format.calls import join
 from raftd.objects.format.codec import decode, is_tagged
 from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.format.keys import key_of_row
-from raftd.objects.format.schemas import Schema
+from raftd.objects.format.schemas import Schema, id_of
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below, sets_in
 from raftd.objects.state.base import (
     VIEWS,
@@ -79,7 +79,7 @@ def commit(transaction: ObjectTransaction, drafts: Drafts, *, announce: bool = T
 def show(state: State, schemas: dict[str, Schema]) -> None:
     """Let the program's objects show their rows with other schemas."""
     with state.lock:
-        state.schemas = schemas
+        state.schemas, state.schemas_id = schemas, id_of(schemas)
         _key_initial_sets(state)
         for table in state.tables.values():
             table.snapshot = None
@@ -186,6 +186,7 @@ def replace(
     update = _Update(state)
     with state.lock:
         state.tables, state.schemas, state.unstored = stored, schemas, unstored
+        state.schemas_id = id_of(schemas)
         _key_initial_sets(state)
         update.prune("")
         update.bind("", state.objects[""])

@@ -11,6 +11,7 @@ from raftd.objects.format.codec import decode, encode_result
 from raftd.objects.format.features import applying, using
 from raftd.objects.format.listing import Listing, Part
 from raftd.objects.format.placeholders import hand_over
+from raftd.objects.format.schemas import of_records
 from raftd.objects.format.signatures import mismatch
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
 from raftd.objects.format.tables import DELETED, OBJECT, is_below
@@ -269,6 +270,12 @@ def _node(instance: Stateful) -> list[int]:
     return [machine.node_id, machine.cluster_version]
 
 
+def _schemas(instance: Stateful) -> list[Any]:
+    """Return the id of the recorded schemas, and those that a client needs."""
+    state = _place(instance).state
+    return [state.schemas_id, of_records(state.schemas)]
+
+
 def _changes(instance: Stateful, since: int | None) -> list[Any]:
     """Return a revision and the public changes after ``since``, which are None if not kept."""
     state, path = _place(instance)
@@ -288,5 +295,8 @@ def _changes(instance: Stateful, since: int | None) -> list[Any]:
 ATTRIBUTE: Final = MethodSpec(_attribute, "@attribute", "name", readonly=True)
 CHANGES: Final = MethodSpec(_changes, "@changes", "since", readonly=True)
 NODE: Final = MethodSpec(_node, "@node", "", readonly=True)
+SCHEMAS: Final = MethodSpec(_schemas, "@recorded", "", readonly=True)
 
-_BUILT_IN_READS: Final = {spec.name: (spec, spec.function) for spec in (ATTRIBUTE, CHANGES, NODE)}
+_BUILT_IN_READS: Final = {
+    spec.name: (spec, spec.function) for spec in (ATTRIBUTE, CHANGES, NODE, SCHEMAS)
+}

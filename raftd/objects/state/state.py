@@ -58,6 +58,7 @@ class State:
         # The recorded schemas by name; replaced, never changed in place.
         # An object that a method makes has those by which the method writes its rows.
         self.schemas: dict[str, Schema] = dict(applying.schemas)
+        self.schemas_id = ""  # Tells a client whether its copy of them is current.
         self.redirected: list[type] = []  # See `defaults.follow`.
         self.mangled: dict[str, Schema] = {}  # Those of its objects, as this program has them.
         # Stored attributes whose value the program may have changed in place.

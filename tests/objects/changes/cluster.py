@@ -105,7 +105,9 @@ class Cluster:
             call = call.without_notes()
         result = self.propose(node, call.command(utf8=True))
         node.program.enter()
-        return outcome(result)
+        if CLUSTER_VERSION < 4:
+            return outcome(result)
+        return outcome(result, node.machine.state.schemas)
 
     def propose(self, node, command):
         for other in self.nodes:

@@ -7,7 +7,8 @@ A release also defines functions, which do not depend on raftd:
 ``meaning(v)``  a dict of what the value says, by names that no release changes
 
 That of a class with fields also has ``COPIES``, the ways to copy a value, and ``spell_out(n)``,
-which passes the defaults as arguments.
+which passes the defaults as arguments. If a field has become another member of the class,
+``is_intact(value)`` says whether that member works.
 """
 
 from dataclasses import dataclass, field, replace
@@ -17,7 +18,7 @@ SAFE, REFUSED = "safe", "refused"
 IF_STORED = "refused while a stored value needs it"
 
 HEAD = """
-import collections, copy, dataclasses, enum, pickle, typing
+import collections, copy, dataclasses, enum, functools, pickle, typing
 from decimal import Decimal
 import raftd
 """
@@ -60,7 +61,7 @@ class Field:
     other: str = "n + 50"  # A value that is not the default.
 
 
-_RECORDS = {
+RECORDS = {
     "dataclass": ("@dataclasses.dataclass", "", False),
     "dataclass with slots": ("@dataclasses.dataclass(slots=True)", "", False),
     "frozen dataclass": ("@dataclasses.dataclass(frozen=True)", "", True),
@@ -76,9 +77,17 @@ _COUNTS = Field("c", factory="collections.Counter", type="typing.Any", other="Co
 _PAIR = Field("b", factory="lambda: (1, 2)", type="tuple", other="(n,)")
 _PRICE = Field("c", "'1.5'", type="Decimal", options=", validate_default=True", other="Decimal(n)")
 
+# Other uses of the name ``c``: the definition, its test, and whether an attribute would hide it.
+_MEMBERS = {
+    "a method": ("def c(self): return -1", "callable(value.c)", True),
+    "a property": ("c = property(lambda self: -1)", "value.c == -1", False),
+    "a cached property": ("c = functools.cached_property(lambda self: -1)", "value.c == -1", True),
+    "a constant": ("c: typing.ClassVar[int] = -1", "value.c == -1", True),
+}
 
-def _record(kind, fields, declaration="", name="Item"):
-    decorator, bases, _ = _RECORDS[kind]
+
+def record(kind, fields, declaration="", name="Item", member=None):
+    decorator, bases, _ = RECORDS[kind]
     lines = [HEAD, "from collections import Counter", "import pydantic" * ("pydantic" in kind)]
     lines += [f"@raftd.storable({declaration})", decorator, f"class {name}({bases}):"]
     for each in fields:
@@ -89,6 +98,9 @@ def _record(kind, fields, declaration="", name="Item"):
         elif each.factory:
             value = f" = dataclasses.field(default_factory={each.factory})"
         lines.append(f"    {each.name or each.means}: {each.type}{value}")
+    if member:
+        lines.append(f"    {member[0]}")
+        lines.append(f"def is_intact(value): return {member[1]}")
     names = {each.means: each.name or each.means for each in fields}
     required = [f"{names[each.means]}=n" for each in fields if not (each.default or each.factory)]
     others = [
@@ -118,8 +130,8 @@ def _record(kind, fields, declaration="", name="Item"):
 
 
 def _record_cases(kind):
-    def case(change, *releases, is_hashable=_RECORDS[kind][2], **more):
-        sources = [each if isinstance(each, str) else _record(kind, each) for each in releases]
+    def case(change, *releases, is_hashable=RECORDS[kind][2], **more):
+        sources = [each if isinstance(each, str) else record(kind, each) for each in releases]
         return Case(kind, change, sources, is_hashable=is_hashable, **more)
 
     first, renamed = [_A, _B], [_A, replace(_B, name="z")]
@@ -136,12 +148,25 @@ def _record_cases(kind):
     )
     yield case("fields are reordered", [_A, _B, _C], [_A, _C, _B], **moved)
     yield case("a field is removed", first, [_A], verdict=IF_STORED, advice="keep the field")
-    yield case("a field is renamed", first, _record(kind, renamed, "renamed={'z': 'b'}"))
-    yield case("the class is renamed", first, _record(kind, first, "name='Item'", "Thing"))
+    has_dict = "slots" not in kind and "tuple" not in kind
+    for what, (definition, test, can_be_hidden) in _MEMBERS.items():
+        if "cached" in what and not has_dict:
+            continue
+        line = definition.replace(": typing.ClassVar[int]", "") if "tuple" in kind else definition
+        without = record(kind, first, member=(line, test))
+        is_hidden = can_be_hidden and has_dict and "dataclass" in kind
+        hidden = {"verdict": REFUSED, "advice": "would hide"} if is_hidden else {}
+        removed = hidden or {"verdict": IF_STORED, "advice": "keep the field"}
+        # With both obstacles, a set could name either.
+        more = {"is_hashable": False} if is_hidden else {}
+        yield case(f"a field becomes {what}", [_A, _B, _C], without, **removed, **more)
+        yield case(f"{what} becomes a field", without, [_A, _B, _C], defaults={"c": 7}, **hidden)
+    yield case("a field is renamed", first, record(kind, renamed, "renamed={'z': 'b'}"))
+    yield case("the class is renamed", first, record(kind, first, "name='Item'", "Thing"))
     for change, second, advice in (
         ("a field is renamed without a declaration", renamed, "renamed={'z': 'b'}"),
         ("a field without a default is added", [_A, Field("c"), _B], "give it one"),
-        ("the class is renamed without a declaration", _record(kind, first, "", "Thing"), "name="),
+        ("the class is renamed without a declaration", record(kind, first, "", "Thing"), "name="),
     ):
         yield case(change, first, second, verdict=REFUSED, advice=advice)
     yield case(
@@ -152,7 +177,7 @@ def _record_cases(kind):
         advice="give it one",
     )
     other = "dataclass" if "tuple" in kind else "named tuple"
-    yield case("its kind changes", first, _record(other, first), verdict=REFUSED, advice="convert")
+    yield case("its kind changes", first, record(other, first), verdict=REFUSED, advice="convert")
     retyped = [_A, replace(_B, type="float")]
     if "pydantic" in kind:
         yield case("a type changes", first, retyped, verdict=REFUSED, advice="add another")
@@ -260,7 +285,7 @@ def _hook_cases(kind):
 
 def cases():
     """Return every change of every kind of class."""
-    records = [kind for kind in _RECORDS if "pydantic" not in kind or find_spec("pydantic")]
+    records = [kind for kind in RECORDS if "pydantic" not in kind or find_spec("pydantic")]
     return [
         *(case for kind in records for case in _record_cases(kind)),
         *(case for kind in _ENUMS for case in _enum_cases(kind)),

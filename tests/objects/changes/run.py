@@ -249,6 +249,8 @@ class Run:
             except LookupError as error:
                 raise Wrong(f"a member cannot read a value: {error}") from None
             self._compare(meanings)
+            if hasattr(module, "is_intact") and not all(map(module.is_intact, values)):
+                raise Wrong("a stored field hides a member of its class")
             if self._name in ("set", "key", "ReplicatedSet"):
                 self._check_set(module, node.root.held, values)
         if CLUSTER_VERSION > 3 and any(node.records() != nodes[0].records() for node in nodes):
