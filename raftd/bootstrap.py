@@ -235,6 +235,7 @@ async def open_member(
     on_failure: Callable[[BaseException], None],
     machine_named: Callable[[str], StateMachine] = create,
     machines: Mapping[str, StateMachine] | None = None,
+    before_loading: Callable[[LogStore], None] = lambda store: None,
 ) -> tuple[Member, AdminServer]:
     """Open a member on its data directory; return it and its admin server.
 
@@ -245,6 +246,7 @@ async def open_member(
         machine_named: Returns the state machine of a name, or raises UnknownStateMachine; called
             before anything is created.
         machines: Named state machines beside the default one and those built in.
+        before_loading: Called with the open data before the state machines read it.
 
     Raises:
         StartRefused: The directory is empty, and the settings do not allow initializing it.
@@ -255,6 +257,7 @@ async def open_member(
     store = await _open_data(config, incarnation, security, log, machine_named)
     try:
         machine = machine_named(store.identity.state_machine)
+        before_loading(store)
         async with preloaded(store.kv, store.load_epoch(), {"": machine, **(machines or {})}):
             member = Member(
                 config,

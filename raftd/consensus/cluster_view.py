@@ -399,14 +399,7 @@ class ClusterView:
 
     def outvoted_error(self, outcome: Outcome = Outcome.NOT_APPLIED) -> AdminError:
         """Return the refusal of requests that need this node's data."""
-        reason = outvoted_reason(self.id, self.outvoted_at, self.status)
-        return AdminError(
-            Code.OUTVOTED,
-            reason.text,
-            hint=f"ask another member; {reason.advice}",
-            outcome=outcome,
-            details={"reason": reason.cause, "index": self.outvoted_at},
-        )
+        return outvoted_error(self.id, self.outvoted_at, self.status, outcome)
 
     def expired_error(self, timeout: float, now: float) -> AdminError:
         """Return the refusal of a request that no leader has received within its timeout."""
@@ -446,6 +439,23 @@ class ClusterView:
         if missing:
             text += f"; unreachable from node {self.id}: {missing_in_words(missing)}"
         return AdminError(Code.TIMEOUT_UNKNOWN, text, details=_unreachable(missing))
+
+
+def outvoted_error(
+    node_id: int,
+    index: int,
+    status: MemberStatus = MemberStatus.MEMBER,
+    outcome: Outcome = Outcome.NOT_APPLIED,
+) -> AdminError:
+    """Return the refusal of a node that a majority has contradicted at ``index``."""
+    reason = outvoted_reason(node_id, index, status)
+    return AdminError(
+        Code.OUTVOTED,
+        reason.text,
+        hint=f"ask another member; {reason.advice}",
+        outcome=outcome,
+        details={"reason": reason.cause, "index": index},
+    )
 
 
 def _unreachable(missing: Mapping[int, str]) -> dict[str, str]:

@@ -242,7 +242,7 @@ class Witnesses:
                 one.differs_at = 0  # A dispute between former states; a majority has this one.
         if index := self._outvoted_by(reporter):
             standing = replace(standing, outvoted_at=standing.outvoted_at or index, repaired_at=0)
-        elif 0 < standing.repaired_at <= reporter.agreed and not reporter.outvoted_at:
+        elif self._is_repaired(reporter):
             standing = replace(standing, outvoted_at=0, repaired_at=0)
         disputes = {
             member: standing.disputes.get(member, one.differs_at)
@@ -255,6 +255,12 @@ class Witnesses:
             standing = replace(standing, sources=())
         if standing != self.standing:
             self._change_to(standing)
+
+    def _is_repaired(self, reporter: _Witness) -> bool:
+        """Return whether a sound member agrees with the state that a repair has brought."""
+        if self._node.failed:
+            return False  # Its program's objects may still have the former state.
+        return 0 < self.standing.repaired_at <= reporter.agreed and not reporter.outvoted_at
 
     def _outvoted_by(self, reporter: _Witness) -> int:
         """Return an index at which a majority has the reporter's digest, not this node's; or 0."""

@@ -9,11 +9,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
 
+from raftd.consensus.cluster_view import ClusterView, outvoted_error
 from raftd.consensus.pending import FutureClient
 from raftd.embed import host
 from raftd.member import Member
 from raftd.service.answers import refused_by_machine
 from raftd.state_machine.applier import Applied, ApplyOutcome
+from raftd.storage.log_store import LogStore
+from raftd.storage.standing import load_standing
 from raftwire._transport._waits import BLOCK_MAX_S, new_rlock
 from raftwire.errors import AdminError, Code
 from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
@@ -84,23 +87,34 @@ class MemberHandle:
         self.member: Member | None = None
         self.failure: BaseException | None = None
         self.closed = False
-        self._ended_outvoted: AdminError | None = None
+        # Outlasts `member` during a close, when a verdict can still come, and in a forked child.
+        self._view: ClusterView | None = None
+        self._verdict: AdminError | None = None  # Counts while there is no view.
         self._verdicts_at_start = self._verdicts_at_stop = 0
         self._pid = 0
         self._thread = 0
         self._lock = new_rlock()  # No work is handed to a member that was withdrawn.
 
+    def load_verdict(self, store: LogStore) -> None:
+        """Refuse reads before an outvoted state is loaded into the objects."""
+        if index := load_standing(store).outvoted_at:
+            self._verdict = outvoted_error(self.node_id, index)
+
     def publish(self, member: Member) -> None:
         """Record that the member runs in this thread."""
         self._verdicts_at_start = self._verdicts_at_stop
+        self._view = member.consensus.cluster
         self.member, self.closed = member, False
         self._pid, self._thread = os.getpid(), threading.get_ident()
 
     def withdraw(self) -> None:
         with self._lock:
-            self._ended_outvoted = self.outvoted_error()
-            self._verdicts_at_stop = self.times_outvoted
             self.member, self.closed = None, True
+
+    def keep_verdict(self) -> None:
+        """Record the last verdict of a member that stops."""
+        self._verdict, self._verdicts_at_stop = self.outvoted_error(), self.times_outvoted
+        self._view = None
 
     def forked(self) -> None:
         """Forget the member, in a forked child of its process."""
@@ -133,22 +147,21 @@ class MemberHandle:
         return member
 
     def outvoted_error(self) -> AdminError | None:
-        """Return the refusal of reads if the member is outvoted, or was when it stopped."""
-        if (member := self.member) is None:
-            return self._ended_outvoted and self._ended_outvoted.with_traceback(None)
-        view = member.consensus.cluster
+        """Return the refusal of reads if the objects have the state of an outvoted member."""
+        if (view := self._view) is None:
+            return self._verdict and self._verdict.with_traceback(None)
         return view.outvoted_error() if view.outvoted_at else None
 
     def inherit_verdict(self, former: "MemberHandle") -> None:
         """Refuse reads until the start if an object still has the state of an outvoted member."""
-        self._ended_outvoted = self._ended_outvoted or former.outvoted_error()
+        self._verdict = self._verdict or former.outvoted_error()
 
     @property
     def times_outvoted(self) -> int:
         """The sum of `ClusterView.times_outvoted` over all starts."""
-        if (member := self.member) is None:
+        if (view := self._view) is None:
             return self._verdicts_at_stop
-        return self._verdicts_at_start + member.consensus.cluster.times_outvoted
+        return self._verdicts_at_start + view.times_outvoted
 
     def not_running(self) -> AdminError:
         if self._pid == os.getpid():

@@ -166,7 +166,13 @@ class Node:
         while True:
             try:
                 return await open_member(
-                    self._config, security, self._log, self._failed, machines.find, machines.named
+                    self._config,
+                    security,
+                    self._log,
+                    self._failed,
+                    machines.find,
+                    machines.named,
+                    self._access.load_verdict,
                 )
             except LockedError as error:
                 if error.pid == os.getpid() or asyncio.get_running_loop().time() >= deadline:
@@ -256,6 +262,7 @@ class Node:
         offload = self._offload
         while self._tasks:
             self._tasks.pop().cancel()
+        self._access.keep_verdict()
         try:
             member.stop()
             await self._admin.shut_down()

@@ -2,9 +2,11 @@
 
 import asyncio
 import logging
+import sys
+import traceback
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from raftd.embed.batcher import Batcher
 from raftd.embed.member_handle import MemberHandle
@@ -29,6 +31,8 @@ from raftwire.errors import AdminError, Code, Outcome
 from raftwire.steps import run_steps_async
 
 _log = logging.getLogger("raftd")
+
+_CALLERS_OF_HOOKS: Final = ("raftd.consensus.", "raftd.state_machine.")
 
 
 class NodeLink(ObjectRoute):
@@ -72,8 +76,7 @@ class NodeLink(ObjectRoute):
         return self._inherited_verdicts + self.access.times_outvoted
 
     def require_sound(self) -> None:
-        # A call must still read: an outvoted member applies the log.
-        if (error := self.access.outvoted_error()) is not None and not applying.version:
+        if (error := self.access.outvoted_error()) is not None and not _is_called_by_node():
             raise error
 
     def attach(self) -> None:
@@ -312,6 +315,18 @@ class NodeLink(ObjectRoute):
 
     async def pause_async(self, step: Pause) -> None:
         await self._state.pause_async(step)
+
+
+def _is_called_by_node() -> bool:
+    """Return whether a replicated method, or a hook such as ``open`` or ``apply``, is running.
+
+    Those must still read: an outvoted member loads its state and applies the log. Only such a
+    member looks at the stack, whereas a flag would cost time at every entry.
+    """
+    return bool(applying.version) or any(
+        str(frame.f_globals.get("__name__")).startswith(_CALLERS_OF_HOOKS)
+        for frame, _ in traceback.walk_stack(sys._getframe())
+    )
 
 
 def _concerns_every_call(error: AdminError) -> bool:

@@ -247,7 +247,17 @@ class Repair:
             await self._after_other_snapshot()
             await self.save_if_different()
             plan = replace(plan, source=await self._take_state(plan, ask))
-        await self._while_applying(lambda: not witnesses.standing.repaired_at, witnesses.ask)
+        await self._while_applying(
+            lambda: node.failed or not witnesses.standing.repaired_at, witnesses.ask
+        )
+        if node.failed:
+            raise AdminError(
+                Code.SHUTTING_DOWN,
+                f"node {node.id} has stopped during its repair",
+                hint="its log has the cause; start it again, and repeat the command",
+                outcome=Outcome.UNKNOWN,
+                retryable=False,
+            )
         if witnesses.standing.repaired_at:
             raise AdminError(
                 Code.TIMEOUT,

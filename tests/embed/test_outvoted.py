@@ -1,15 +1,19 @@
 """An embedded node whose objects differ from the majority's serves nothing until it is repaired."""
 
+import os
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import raftd
+from raftd.member import Member
+from raftd.objects.apply.machine import ObjectMachine
 from raftd.objects.apply.queries import Queries
 from raftwire import Client, Code
 from tests.harness.ctl import raftctl
-from tests.harness.processes import DEADLINE
+from tests.harness.processes import DEADLINE, wait_for
 
 
 class Shop(raftd.Replicated):
@@ -202,6 +206,118 @@ def test_a_watch_ends_when_its_outvoted_node_is_closed(start):
     _, watch, _ = outvote_after_fetching(cluster)
     cluster.stop(3)
     assert not list(watch)
+
+
+def repair_after_start(node):
+    witnesses = node._node._running().witnesses
+    wait_for("the majority's reports", lambda: node.wait_for(lambda _: [witnesses.majority()])[0])
+    node.client.repair()
+
+
+def read_in_child(read):
+    """Return the result of a read in a forked child as text, or the code of its error."""
+    reader, writer = os.pipe()
+    if not (child := os.fork()):
+        try:
+            os.write(writer, str(read()).encode())
+        except raftd.AdminError as error:
+            os.write(writer, error.code.encode())
+        finally:
+            os._exit(0)
+    os.close(writer)
+    os.waitpid(child, 0)
+    with open(reader) as stream:
+        return stream.read()
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_a_forked_child_has_the_present_verdict(start):
+    cluster = start(size=3, objects={"shop": Shop})
+    shop, watch, _ = outvote_after_fetching(cluster)
+    assert read_in_child(lambda: shop.balance) == Code.OUTVOTED
+    assert read_in_child(lambda: next(watch)) == Code.OUTVOTED
+    node = cluster.node(3)
+    node.close()
+    node.start()
+    repair_after_start(node)
+    assert read_in_child(lambda: shop.balance) == "100"
+
+
+def test_a_verdict_during_the_close_withholds_the_object(start, monkeypatch):
+    cluster = start(size=3, objects={"shop": Shop})
+    shop, closing = cluster.object(3, "shop"), threading.Event()
+    cluster.stop(2)
+    cluster.leader()
+    shop._skew = 800
+    shop.sell("tea", 100)
+
+    async def wind_down(member, _):
+        closing.set()
+        node = member.consensus
+        assert await node.until(lambda: node.cluster.outvoted_at, node.loop.time() + DEADLINE)
+
+    monkeypatch.setattr(Member, "wind_down", wind_down)
+    with ThreadPoolExecutor(1) as pool:
+        stopped = pool.submit(cluster.stop, 3)
+        assert closing.wait(DEADLINE)
+        cluster.restart(2)
+        stopped.result()
+    check_refused(lambda: shop.balance, shop.total)
+
+
+def test_a_new_object_is_withheld_as_soon_as_a_start_loads_it(start, monkeypatch):
+    cluster = start(size=3, objects={"shop": Shop})
+    outvote(cluster, 3)
+    shop = Shop()
+
+    def wire(*_, **__):
+        check_refused(lambda: shop.balance, shop.total)
+        raise OSError("the start fails")
+
+    monkeypatch.setattr(Member, "wire", wire)
+    with pytest.raises(OSError, match="the start fails"):
+        cluster.restart(3, objects={"shop": lambda: shop})
+    check_refused(lambda: shop.balance, shop.total)
+
+
+class HookedShop(Shop):
+    def open(self, reader):
+        super().open(reader)
+        assert self.balance >= 0
+
+    def apply(self, context, command):
+        assert self.balance >= 0
+        return super().apply(context, command)
+
+
+def test_hooks_still_read_the_object_to_load_it_and_to_apply_the_log(start):
+    cluster = start(size=3, objects={"shop": HookedShop})
+    outvote(cluster, 3)
+    cluster.restart(3)
+    shop = cluster.object(3, "shop")
+    cluster.object(1, "shop").sell("jam", 5)
+    cluster.wait_for(lambda: vars(shop)["balance"] == 905)
+    check_refused(lambda: shop.balance, lambda: cluster.node(3).wait_for(lambda _: shop.balance))
+    repair_after_start(cluster.node(3))
+    assert shop.total.blocking() == 105
+
+
+def test_a_node_that_fails_to_load_the_new_state_is_not_repaired(start, monkeypatch):
+    cluster = start(size=3, objects={"shop": Shop})
+    node, shop = cluster.node(3), cluster.object(3, "shop")
+    outvote(cluster, 3)
+    member = node._node._running()
+    with monkeypatch.context() as patch:
+        patch.setattr(ObjectMachine, "open", lambda *_: 1 / 0)
+        with pytest.raises(raftd.AdminError, match="stopped during its repair"):
+            node.client.repair()
+    member.loop.call_soon_threadsafe(member.witnesses.send_reports)
+    cluster.wait_for(lambda: member.witnesses.confirmed)
+    cluster.stop(3)
+    check_refused(lambda: shop.balance)
+    cluster.restart(3)
+    cluster.sync()
+    assert cluster.object(3, "shop").balance == 100
 
 
 def test_a_long_answer_of_the_former_state_is_not_continued(start, monkeypatch):
