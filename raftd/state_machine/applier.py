@@ -29,6 +29,7 @@ from raftd.state_machine.interface import (
     StateMachine,
 )
 from raftd.state_machine.sessions import (
+    RESULT_BYTES_MAX,
     UNKNOWN_COMMAND,
     SessionRecord,
     command_hash,
@@ -264,6 +265,8 @@ class Applier(ReplicatedState):
         if known is None:
             outcome, result = hosted.run(hosted.apply, command)
             record = SessionRecord(context.index, context.term, outcome, hashed, result)
+            if len(result) > RESULT_BYTES_MAX and hosted.remembered and outcome is _APPLIED:
+                record.result = hosted.remembered(hosted.context, result)
             sessions.record(key, record, context.settings.sessions_max)
             return outcome, result, None
         if known.command in (hashed, UNKNOWN_COMMAND):

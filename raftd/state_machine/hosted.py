@@ -61,6 +61,7 @@ class HostedMachine:
         apply: The `Step` for its commands, to be passed to `run`.
         has_hooks: Whether the machine may write at entries that are not its own commands.
         digested: Returns the part of a result that members must agree on; None: all of it.
+        remembered: Shortens a result that is too long to keep for a retry; None: it cannot.
 
     Args:
         on_failure: Called with the index of a command that it failed at, and the exception.
@@ -82,6 +83,8 @@ class HostedMachine:
         self.apply: Step = machine.apply if self.buffered else self._apply_plug_in
         self.digested: Callable[[ApplyContext, bytes], bytes] | None
         self.digested = getattr(machine, "_raftd_digested", None)
+        self.remembered: Callable[[ApplyContext, bytes], bytes] | None
+        self.remembered = getattr(machine, "_raftd_remembered", None)
         self.has_hooks = any(
             getattr(type(machine), hook, None) is not getattr(StateMachine, hook) for hook in _HOOKS
         )

@@ -35,6 +35,7 @@ from raftd.objects.format.calls import (
     failure,
     is_failure,
     parse_command,
+    shortened,
     success,
     with_checksum,
 )
@@ -52,7 +53,7 @@ T = TypeVar("T")
 
 _FAILURE_BYTES_LEAST: Final = 512
 """What an exception counts for in the result of a batch. Where a batch ends must not depend on
-the wording of a version of Python."""
+the wording of a version of Python or of the program."""
 
 _SPARE_MEMORY_BYTES: Final = 1024**3
 """A member that has this much left does not blame itself for a MemoryError in a method."""
@@ -159,6 +160,8 @@ class Executor:
                 attempt = self._attempt_in_batch(context, group.call(args, batch), again)
                 size = len(attempt.result) if attempt else 0
                 if attempt and is_portable and is_failure(attempt.result):
+                    if size > _FAILURE_BYTES_LEAST and applying.features.shortens_failures:
+                        size = len(shortened(attempt.result))
                     size = max(size, _FAILURE_BYTES_LEAST)
                 fits = size < (free_bytes if results else math.inf)
                 if attempt and fits:

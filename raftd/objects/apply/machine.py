@@ -17,7 +17,7 @@ from raftd.objects.apply.persist import load_added, load_header
 from raftd.objects.apply.queries import ASK_AGAIN, CHUNK, READ, Queries
 from raftd.objects.apply.version1 import RECORD_KEY, apply_call, first_record, tables_of
 from raftd.objects.calling.local import capture, place_of
-from raftd.objects.format.batch import groups_in
+from raftd.objects.format.batch import groups_in, remembered
 from raftd.objects.format.calls import join, parse_command, portable
 from raftd.objects.format.codec import decode, encode
 from raftd.objects.format.defaults import follow
@@ -251,6 +251,11 @@ class ObjectMachine(StateMachine):
         """Return the part of a result that enters the digest."""
         is_portable = features_at(context.settings.cluster_version).portable_digest
         return portable(result) if is_portable else result
+
+    def _raftd_remembered(self, context: ApplyContext, result: bytes) -> bytes:
+        """Return the part of a long result to keep with its idempotency key."""
+        may_shorten = features_at(context.settings.cluster_version).shortens_failures
+        return remembered(result) if may_shorten else result
 
     def _apply_version_1(self, context: ApplyContext, command: bytes) -> AppliedCommand:
         first = first_record(self.state)

@@ -7,15 +7,24 @@ changes, then one for each call that has run: its result, or nothing for None.
 
 A batch has one idempotency key, so its result must be short enough for the cluster to remember. It
 therefore ends before a call whose result would not fit, unless that is the first. The remaining
-calls have not run, and their callers send them separately.
+calls have not run, and their callers send them separately. From cluster version 4 on, only the
+class of an exception has to fit, because its text may differ between members.
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from raftd.objects.format.calls import NO_KEYWORDS, NO_RESULT, Command, ObjectCall
+from raftd.objects.format.calls import (
+    NO_KEYWORDS,
+    NO_RESULT,
+    Command,
+    ObjectCall,
+    is_failure,
+    shortened,
+)
 from raftd.objects.format.codec import dump, encode, is_tagged, parse
 from raftd.state_machine.sessions import RESULT_BYTES_MAX
 
@@ -84,6 +93,18 @@ def _parse_group(group: Any) -> Group:
 def batch_result(results: Sequence[bytes], checksum: int) -> bytes:
     """Return the result of a batch; an empty one in ``results`` stands for None."""
     return b"\n".join((b"%d" % checksum, *results))
+
+
+def remembered(result: bytes) -> bytes:
+    """Shorten the exceptions in the result of a call or a batch until the cluster can keep it."""
+    lines, excess = result.split(b"\n"), len(result) - RESULT_BYTES_MAX
+    for number, line in enumerate(lines):
+        if excess > 0 and is_failure(line):
+            # A class that overrides ``apply`` may return anything.
+            with suppress(ValueError, TypeError, LookupError, RecursionError):
+                lines[number] = min(line, shortened(line), key=len)
+                excess -= len(line) - len(lines[number])
+    return b"\n".join(lines)
 
 
 def results_in(result: bytes | None) -> list[bytes | None]:

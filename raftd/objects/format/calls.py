@@ -299,6 +299,14 @@ def is_failure(result: bytes) -> bool:
     return result.endswith(b"}}]")
 
 
+def shortened(result: bytes) -> bytes:
+    """Return the result of a call that has raised, with nothing but the class of its exception."""
+    _, name, _, details = parse(result)
+    kind = {"module": details["module"], "class": details["class"], "attributes": {}}
+    text = "the details of this exception were too long to keep for a retry"
+    return json.dumps([text, name, 0, kind]).encode()
+
+
 def portable(result: bytes) -> bytes:
     """Return the part of a call's or a batch's result that members must agree on.
 

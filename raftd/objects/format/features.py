@@ -34,13 +34,19 @@ class Features:
     records_schemas: bool  # See `raftd.objects.format.schemas`.
     follows_references: bool  # What leads back to the program's object acts within the call.
     reads_lazily: bool  # The keys and values of a large dict are read when they are used.
+    shortens_failures: bool  # The length of an exception decides nothing; see `batch.remembered`.
     in_entry: bool  # False for a caller, a reader, and an object without a node.
 
 
 _ALL: Final = Features(*[True] * len(fields(Features)))
 _NONE: Final = replace(Features(*[False] * len(fields(Features))), in_entry=True)
 _TYPES: Final = replace(
-    _ALL, counts_frames=False, records_schemas=False, follows_references=False, reads_lazily=False
+    _ALL,
+    counts_frames=False,
+    records_schemas=False,
+    follows_references=False,
+    reads_lazily=False,
+    shortens_failures=False,
 )
 
 OUTSIDE: Final = replace(_ALL, utf8_text=False, in_entry=False)
