@@ -27,12 +27,13 @@ from raftd.objects.state.link import ObjectRoute, Pause
 from raftd.objects.state.publish import restore
 from raftd.objects.state.runner import run_read
 from raftd.state_machine.applier import ApplyOutcome
+from raftd.state_machine.hosted import HostedMachine
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.steps import run_steps_async
 
 _log = logging.getLogger("raftd")
 
-_CALLERS_OF_HOOKS: Final = ("raftd.consensus.", "raftd.state_machine.")
+_CALLERS_OF_HOOKS: Final = ("raftd.consensus.", "raftd.duties.versions", "raftd.state_machine.")
 
 
 class NodeLink(ObjectRoute):
@@ -318,15 +319,21 @@ class NodeLink(ObjectRoute):
 
 
 def _is_called_by_node() -> bool:
-    """Return whether a replicated method, or a hook such as ``open`` or ``apply``, is running.
+    """Return whether a node is running a replicated method or a hook, or is logging.
 
-    Those must still read: an outvoted member loads its state and applies the log. Only such a
+    Those must still read: an outvoted member starts, applies the log and reports. Only such a
     member looks at the stack, whereas a flag would cost time at every entry.
     """
-    return bool(applying.version) or any(
-        str(frame.f_globals.get("__name__")).startswith(_CALLERS_OF_HOOKS)
-        for frame, _ in traceback.walk_stack(sys._getframe())
-    )
+    if applying.version:
+        return True
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        if frame.f_code is HostedMachine.query.__code__:
+            return False  # Another node of this process would pass the data on.
+        module = str(frame.f_globals.get("__name__"))
+        is_own_record = module == "logging" and frame.f_locals.get("self") is _log
+        if is_own_record or module.startswith(_CALLERS_OF_HOOKS):
+            return True
+    return False
 
 
 def _concerns_every_call(error: AdminError) -> bool:

@@ -1,5 +1,6 @@
 """An embedded node whose objects differ from the majority's serves nothing until it is repaired."""
 
+import logging
 import os
 import sys
 import threading
@@ -300,6 +301,61 @@ def test_hooks_still_read_the_object_to_load_it_and_to_apply_the_log(start):
     check_refused(lambda: shop.balance, lambda: cluster.node(3).wait_for(lambda _: shop.balance))
     repair_after_start(cluster.node(3))
     assert shop.total.blocking() == 105
+
+
+class Till(raftd.StateMachine):
+    name = "till"
+
+    def __init__(self, shop):
+        self.shop = shop
+
+    def features(self):
+        return list(self.shop.prices)
+
+    def apply(self, context, command):
+        return b""
+
+    def query(self, reader, request):
+        return b"%d" % self.shop.balance
+
+
+def test_it_starts_although_a_machine_reads_the_object_for_its_features(start):
+    cluster = start(size=3, objects={"shop": Shop})
+    outvote(cluster, 3)
+    shop = Shop()
+    cluster.restart(3, objects={"shop": lambda: shop, "till": lambda: Till(shop)})
+    check_refused(lambda: shop.balance)
+    repair_after_start(cluster.node(3))
+    assert shop.balance == 100
+
+
+def test_another_node_of_the_process_answers_no_query_from_the_object(start):
+    cluster = start(size=3, objects={"shop": Shop})
+    other = start(lambda: Till(cluster.object(3, "shop"))).node(1)
+    outvote(cluster, 3)
+    for query in (other.query, other.client.query):
+        with pytest.raises(raftd.AdminError, match="node 3 is outvoted"):
+            query(b"")
+    cluster.node(3).client.repair()
+    assert other.query(b"") == b"100"
+
+
+def test_it_logs_and_is_repaired_although_the_logging_reads_the_object(start, monkeypatch, caplog):
+    cluster = start(size=3, objects={"shop": Shop})
+    shop, make_record = cluster.object(3, "shop"), logging.getLogRecordFactory()
+
+    def with_balance(name, *args, **kwargs):
+        record = make_record(name, *args, **kwargs)
+        if name != "asyncio":
+            record.balance = shop.balance
+        return record
+
+    monkeypatch.setattr(logging, "_logRecordFactory", with_balance)
+    monkeypatch.setattr(caplog.handler, "filters", [lambda _: shop.balance >= 0])
+    outvote(cluster, 3)
+    check_refused(lambda: logging.getLogger("program").error("a line"))
+    cluster.node(3).client.repair()
+    cluster.wait_for(lambda: "state saved" in caplog.text)
 
 
 def test_a_node_that_fails_to_load_the_new_state_is_not_repaired(start, monkeypatch):
