@@ -31,6 +31,10 @@ class DigestHistory:
             return self._recent[index - self._first]
         return self._checkpoints.get(index)
 
+    def continues(self, former: "DigestHistory") -> bool:
+        """Return whether its first state is known to be one that ``former`` has passed."""
+        return former.at(self._first) == self._recent[0]
+
     def trim(self) -> None:
         """Forget all but the checkpoints and the recent digests."""
         surplus = len(self._recent) - RECENT_ENTRIES

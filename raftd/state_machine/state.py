@@ -78,7 +78,9 @@ class ReplicatedState:
     def _open(self, hosted: HostedMachine) -> None:
         buffer = TrustedWriteBuffer if hosted.buffered else WriteBuffer
         name = "" if hosted is self.default else hosted.name
-        hosted.open(buffer(self.log_store.kv, self.epoch, self.settings, self.clock, name))
+        records = buffer(self.log_store.kv, self.epoch, self.settings, self.clock, name)
+        records.digests = self.digests
+        hosted.open(records)
 
     def reload(self) -> None:
         """Load everything from the store: at start, and after a snapshot was installed."""

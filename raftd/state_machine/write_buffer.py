@@ -10,6 +10,7 @@ from typing import Final
 from weakref import WeakSet
 
 from raftd.state_machine.clock import ClusterClock
+from raftd.state_machine.digests import DigestHistory
 from raftd.storage import keys
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.kvstore import Batch, ColumnFamily, KeyValueStore
@@ -117,6 +118,7 @@ class WriteBuffer(Records):
         self.index = 0
         self.term = 0
         self.restored_index = 0
+        self.digests: DigestHistory | None = None  # The applier's, since it loaded these records.
         self.settings = settings
         self.clock = clock
         self.index_older_than = clock.index_older_than

@@ -72,6 +72,12 @@ def name_of(instance: Stateful) -> str:
     return name if isinstance(name, str) and name else type(instance).__name__
 
 
+def _continues(reader: Reader, former: Reader | None) -> bool:
+    """Return whether ``reader`` has a state that ``former`` has had, as after a plain restart."""
+    new, old = getattr(reader, "digests", None), getattr(former, "digests", None)
+    return new is not None and old is not None and new.continues(old)
+
+
 class ObjectMachine(StateMachine):
     """Applies calls, stores their changes, and answers reads.
 
@@ -120,9 +126,10 @@ class ObjectMachine(StateMachine):
             recording.note_mangled(state)
             state.initial = state.tables
         self._recent_commands.clear()
-        is_new, self._opened_with = reader is not self._opened_with, reader
-        if is_new:  # A repair can put another state at the same revision.
+        former, self._opened_with = self._opened_with, reader
+        if is_new := reader is not former:  # A repair can put another state at the same revision.
             self._queries = Queries(state)
+        if is_new and not _continues(reader, former):
             with state.lock:
                 state.history.clear()
         try:
