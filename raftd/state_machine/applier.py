@@ -219,7 +219,8 @@ class Applier(ReplicatedState):
         if hosted.context.deletes > SAVE_DELETES:
             self.due = True
         if hosted.digested is not None and outcome is _APPLIED:
-            return outcome, result, first, hosted.digested(hosted.context, result)
+            digested = hosted.digested(hosted.context, result, first is not None)
+            return outcome, result, first, digested
         return outcome, result, first, result
 
     def _machine_named_in(self, origin: bytes) -> tuple[HostedMachine, bytes]:

@@ -61,6 +61,7 @@ class HostedMachine:
         apply: The `Step` for its commands, to be passed to `run`.
         has_hooks: Whether the machine may write at entries that are not its own commands.
         digested: Returns the part of a result that members must agree on; None: all of it.
+            Its last argument is true for a result from the record of an idempotency key.
         remembered: Shortens a result that is too long to keep for a retry; None: it cannot.
 
     Args:
@@ -81,7 +82,7 @@ class HostedMachine:
         # of one command, which reopens the machine, would lose the writes of earlier ones.
         self._finish_command = None if self.buffered else _finish_of(machine)
         self.apply: Step = machine.apply if self.buffered else self._apply_plug_in
-        self.digested: Callable[[ApplyContext, bytes], bytes] | None
+        self.digested: Callable[[ApplyContext, bytes, bool], bytes] | None
         self.digested = getattr(machine, "_raftd_digested", None)
         self.remembered: Callable[[ApplyContext, bytes], bytes] | None
         self.remembered = getattr(machine, "_raftd_remembered", None)

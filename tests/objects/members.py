@@ -3,6 +3,8 @@
 It uses only what release 0.2.0 has too, so that `tests.objects.replay` can run it there.
 """
 
+from functools import partial
+
 from raftd.state_machine.applier import Applier
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.log_store import FIRST_APPLIED, LogStore
@@ -47,9 +49,9 @@ class Member:
     def records(self):
         return list(self._applier.reader.scan())
 
-    def apply(self, command):
+    def apply(self, command, key=b""):
         """Return the `Applied` of the next entry."""
-        return self._append(builders.proposal, command)
+        return self._append(partial(builders.proposal, key=key), command)
 
     def raise_version(self, version):
         command = ControlCommand(set_version={"version": version, "members": [1, 2, 3]})

@@ -1,12 +1,17 @@
 """The text of an exception may differ between members, so its length must decide nothing."""
 
+from dataclasses import replace
+
 import pytest
 
 import raftd
+from raftd.objects.format import features
 from raftd.objects.format.batch import batch_command, results_in
 from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
+from tests.objects.changes import kinds, places
+from tests.objects.changes.cluster import Cluster, Program, Wrong
+from tests.objects.changes.run import Run
 from tests.objects.members import Member
-from tests.unit.raftd import builders
 
 
 class SoldOut(Exception):
@@ -33,7 +38,7 @@ def order(number):
 
 
 def apply_with_key(member, command):
-    return member._append(lambda *entry: builders.proposal(*entry, key=b"key"), command).result
+    return member.apply(command, b"key").result
 
 
 def answers(result):
@@ -72,3 +77,44 @@ def test_at_version_3_a_long_exception_ends_its_batch_and_is_not_remembered():
     member, command = member_with("x" * 40_000, 3), batch_command([order(0), order(1)], (), 1)
     assert len(results_in(apply_with_key(member, command))) == 1
     assert results_in(apply_with_key(member, command)) == [None]
+
+
+@pytest.mark.usefixtures("declared")
+def test_a_hook_that_fails_on_an_exception_does_not_undo_the_batch():
+    class Amount:
+        pass
+
+    raftd.storable(Amount, encode=lambda amount: amount.cents, decode=Amount)
+    members = member_with("no"), member_with(Amount())
+    for member in members:
+        member.apply(batch_command([order(1), order(2), order(3)], (), 1))
+        assert member.root.sold == 2
+    assert members[0].digest == members[1].digest
+
+
+def added_field():
+    return next(case for case in kinds.cases() if case.name == "dataclass: a field is added")
+
+
+@pytest.mark.usefixtures("declared")
+def test_members_agree_on_a_repeated_call_whose_result_only_one_has_kept():
+    method = "    @raftd.replicated\n    def order(self, n): return [build(1)] * n"
+    old, new = (each + places.source("list") + method for each in added_field().releases)
+    nodes, command = Cluster(old, 3).nodes[:2], order(650).command()
+    nodes[1].start(Program(new), nodes[1].checkpoint())
+    is_kept = []
+    for node in nodes:
+        node.program.enter()
+        apply_with_key(node, command)
+        node.raise_version(4)
+        is_kept.append(apply_with_key(node, command) is not None)
+    assert is_kept == [True, False]
+    assert nodes[0].digest == nodes[1].digest
+
+
+@pytest.mark.usefixtures("declared")
+def test_the_generator_notices_if_the_text_of_an_exception_ends_a_batch(monkeypatch):
+    monkeypatch.setattr(features, "_ALL", replace(features._ALL, shortens_failures=False))
+    case = added_field()
+    with pytest.raises(Wrong, match="@batch"):
+        all(Run(case, "list", seed).run() for seed in range(200))

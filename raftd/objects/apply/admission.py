@@ -89,7 +89,7 @@ class _Admission:
             for key, part in schema.parts.items():
                 default = own[name].parts.get(key, part).default
                 if default and part.default not in (None, default):
-                    yield self._default_in_new_shape(name, key, default)
+                    yield self._default_in_new_value(name, key, default)
                 if key not in own[name].parts and not part.is_retired:
                     yield self._missing_part(name, schema, key)
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
@@ -126,27 +126,32 @@ class _Admission:
                         " default that the attribute never has"
                     )
 
-    def _default_in_new_shape(self, name: str, key: str, default: str) -> str:
-        """Look for a changed default in the new attributes of nested objects.
+    def _default_in_new_value(self, name: str, key: str, default: str) -> str:
+        """Look for a changed default in new fields, and in the new attributes of nested objects.
 
-        In an object that a method makes, it would be the recorded one on this member, and the new
-        one on those that take the attribute from its shape.
+        A method would make their values with the recorded one, and other members could not follow.
         """
-        known, value = self._tables.get(SHAPES, Table()).rows, json.loads(default)
+        value = json.loads(default)
+        for where, text in self._new_values():
+            found = _walk(json.loads(text), name, False)
+            if any(one.data.get(key, value) == value for one, _ in found):
+                return (
+                    f"{where} is new, and begins with the changed default of {name}.{key}; run one"
+                    " change on all members before the other, or give the field another value there"
+                )
+        return ""
+
+    def _new_values(self) -> Iterator[tuple[str, str]]:
+        """Yield the name and initial JSON of those fields and attributes."""
+        for name, own in own_schemas(self._state).items():
+            for key in sorted(own.parts.keys() - self._recorded.get(name, own).parts.keys()):
+                yield f"{name}.{key}", own.parts[key].default or "null"
+        known = self._tables.get(SHAPES, Table()).rows
         for path, table in (self._state.initial or {}).items():
             new = [each for each in table.rows if join(path, each) not in known]
             for attribute in new if path in known and path in self._state.prototypes else ():
                 for _, row, items in own_shape(self._state, path, attribute):
-                    data = json.loads(items or ("null" if row[0] == "@" else row))
-                    if any(
-                        one.data.get(key, value) == value for one, _ in _walk(data, name, False)
-                    ):
-                        return (
-                            f"{join(path, attribute)} is new, and begins with the changed default"
-                            f" of {name}.{key}; run one change on all members before the other,"
-                            " or give the field another value there"
-                        )
-        return ""
+                    yield join(path, attribute), items or ("null" if row[0] == "@" else row)
 
     def _hidden_extra(self, name: str, key: str) -> str:
         for where, stored, _ in self._instances(name, classes.EXTRA):

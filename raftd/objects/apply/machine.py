@@ -254,10 +254,12 @@ class ObjectMachine(StateMachine):
             self._check_applied(applied, context.index, time.perf_counter() - started)
         return applied.result
 
-    def _raftd_digested(self, context: ApplyContext, result: bytes) -> bytes:
+    def _raftd_digested(self, context: ApplyContext, result: bytes, is_repeated: bool) -> bytes:
         """Return the part of a result that enters the digest."""
-        is_portable = features_at(context.settings.cluster_version).portable_digest
-        return portable(result) if is_portable else result
+        features = features_at(context.settings.cluster_version)
+        if is_repeated and features.digests_once:
+            return b""
+        return portable(result) if features.portable_digest else result
 
     def _raftd_remembered(self, context: ApplyContext, result: bytes) -> bytes:
         """Return the part of a long result to keep with its idempotency key."""

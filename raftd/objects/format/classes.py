@@ -8,8 +8,6 @@ import dataclasses
 import enum
 import inspect
 import json
-import types
-import typing
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
@@ -222,6 +220,7 @@ class Record(Form):
     def __init__(self, kind: type, name: str, renamed: Mapping[str, str]) -> None:
         super().__init__(kind, name, renamed)
         self._factories: dict[str, Callable[[], Any]] = {}
+        self._made: dict[str, set[str | None]] = {}
 
     @property
     def validates(self) -> bool:
@@ -271,6 +270,17 @@ class Record(Form):
         """Return the value of a field in a new instance; None if it has none or a random one."""
         return copy.deepcopy(_or_none(self._initials[name][0]))
 
+    def made(self, name: str, text: _Text) -> str | None:
+        """Return the JSON of a factory whose values are not equal, if they are stored alike."""
+        if name not in self._made:
+            field, texts = self._validated.get(name), set()
+            factory = field.default_factory if field else self._factories.get(name)
+            if factory is not None and self._initials[name][0] is _MISSING:
+                with suppress(Exception):  # It may want the other fields.
+                    texts = {text(factory()), text(factory())}
+            self._made[name] = texts
+        return next(iter(self._made[name])) if len(self._made[name]) == 1 else None
+
     @cached_property
     def _initials(self) -> dict[str, tuple[Any, Any]]:
         """The default of each field, and the value from which pydantic makes it, if it does."""
@@ -279,7 +289,7 @@ class Record(Form):
             value, factory = self.defaults.get(name, _MISSING), self._factories.get(name)
             field = self._validated.get(name, value if pydantic_fields.is_field(value) else None)
             if field is not None:
-                value, factory = _default_of(field), field.default_factory
+                value, factory = pydantic_fields.default_of(field), field.default_factory
             value = value if factory is None else _constant_of(factory)
             own, written = self.own_name(name), _MISSING
             if value is not _MISSING:
@@ -301,6 +311,8 @@ class Record(Form):
         found = {}
         for name, values in self._initials.items():
             default, unvalidated = (None if each is _MISSING else text(each) for each in values)
+            default = self.made(name, text) or default
+            has_value = values[0] is not _MISSING or None in self._made[name]
             field = self._validated.get(name)
             is_optional = name in self.defaults or name in self._factories
             has_factory = name in self._factories or bool(field and field.default_factory)
@@ -317,8 +329,9 @@ class Record(Form):
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.
                 is_fixed=not (has_factory or self.is_argument(self.own_name(name))),
-                type="" if field is None else _type_name(hint),
+                type="" if field is None else pydantic_fields.type_name(hint, BY_TYPE),
                 is_indirect=self._is_indirect(name),
+                is_unstorable=has_value and default is None,
             )
         return found
 
@@ -360,25 +373,6 @@ def _constant_of(factory: Callable[[], Any]) -> Any:
         if first == second:  # Otherwise it is a clock or a random id, and members would differ.
             return first
     return _MISSING
-
-
-def _default_of(field: Any) -> Any:
-    return _MISSING if type(field.default).__name__ == "PydanticUndefinedType" else field.default
-
-
-def _type_name(annotation: Any) -> str:
-    """Return a name that is the same on every Python, whether or not the type allows None."""
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
-    if origin is typing.Annotated:
-        return _type_name(arguments[0])
-    if origin is typing.Literal:
-        arguments, origin = tuple(map(type, arguments)), typing.Union
-    if origin in (typing.Union, types.UnionType):
-        return " | ".join(sorted({_type_name(each) for each in arguments} - {"NoneType"}))
-    kind = origin or annotation
-    name = BY_TYPE[kind].name if isinstance(kind, type) and kind in BY_TYPE else None
-    name = name or getattr(kind, "__name__", None) or getattr(kind, "__forward_arg__", "...")
-    return f"{name}[{', '.join(map(_type_name, arguments))}]" if arguments else str(name)
 
 
 class _NamedTuple(Record):
@@ -464,7 +458,7 @@ class Model(Record):
         if kind.model_config.get("extra") == "allow":
             self.family = schemas.OPEN_MODEL
         for key, field in (kind.model_fields | kind.__private_attributes__).items():
-            self._add_field(key, _default_of(field), field.default_factory)
+            self._add_field(key, pydantic_fields.default_of(field), field.default_factory)
 
     def _fields_of(self, value: Any) -> dict[str, Any]:
         found = vars(value) | (value.__pydantic_private__ or {})

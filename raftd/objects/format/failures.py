@@ -31,8 +31,10 @@ def describe(error: BaseException) -> dict[str, Any]:
     kind = type(error)
     kind = getattr(kind, "_raftd_original", kind)
     details: dict[str, Any] = {"module": _module_of(kind), "class": kind.__qualname__}
+    # The details may differ between members, so a hook that fails on them must decide nothing.
+    ignored = (Exception,) if applying.features.shortens_failures else (Unstorable, ValueError)
     # Typed values have keys of their own, which a client of 0.2.0 passes over.
-    with suppress(Unstorable, ValueError):
+    with suppress(*ignored):
         args = encode(error.args, "args", quiet=True)
         details["typed_args" if is_typed(args) else "args"] = args.decode()
     details["attributes"] = {}
@@ -40,7 +42,7 @@ def describe(error: BaseException) -> dict[str, Any]:
     if isinstance(error, OSError) and applying.features.portable_digest:
         attributes |= {name: found for name in _FILE_NAMES if (found := getattr(error, name))}
     for name, value in attributes.items():
-        with suppress(Unstorable, ValueError):
+        with suppress(*ignored):
             data = encode(value, name, quiet=True)
             key = "typed_attributes" if is_typed(data) else "attributes"
             details.setdefault(key, {})[name] = data.decode()

@@ -34,7 +34,8 @@ class Features:
     records_schemas: bool  # See `raftd.objects.format.schemas`.
     follows_references: bool  # What leads back to the program's object acts within the call.
     reads_lazily: bool  # The keys and values of a large dict are read when they are used.
-    shortens_failures: bool  # The length of an exception decides nothing; see `batch.remembered`.
+    shortens_failures: bool  # Only the class of an exception counts; see `batch.remembered`.
+    digests_once: bool  # A repeated result is not in the digest: some members may not have kept it.
     in_entry: bool  # False for a caller, a reader, and an object without a node.
 
 
@@ -47,6 +48,7 @@ _TYPES: Final = replace(
     follows_references=False,
     reads_lazily=False,
     shortens_failures=False,
+    digests_once=False,
 )
 
 OUTSIDE: Final = replace(_ALL, utf8_text=False, in_entry=False)

@@ -120,11 +120,19 @@ def _recorded_fields(
     for name in form.names:
         # Members that lack a new field do not write it either.
         is_new = name not in schema.parts and name not in kept.values and name in data
-        if is_new and text(data[name]) == text(form.initial(name)):
+        if is_new and text(data[name]) == text(_initial(form, name, schema, text, parse)):
             del data[name]
             if classes.FIELDS_SET in data:
                 data[classes.FIELDS_SET] = [k for k in data[classes.FIELDS_SET] if k != name]
     return data
+
+
+def _initial(
+    form: classes.Record, name: str, schema: Schema | None, text: Text, parse: Parse
+) -> Any:
+    """Return the value of a field that is neither stored nor recorded."""
+    made = None if schema is None else form.made(name, text)
+    return form.initial(name) if made is None else parse(made)
 
 
 def _value(text: str | None, parse: Parse) -> Any:
@@ -179,7 +187,9 @@ def read(
         return form.read(data)
     if data.keys() == form.name_set and (schema is None or schema.parts.keys() == data.keys()):
         return form.read(data)
-    initial = {name: form.initial(name) for name in form.names if name not in data}
+    initial = {
+        name: _initial(form, name, schema, text, parse) for name in form.names if name not in data
+    }
     kept = _to_carry(form, data, schema, text, parse)
     if kept.values and form.keeps_attributes and not applying.features.in_entry:
         # A member whose method a field would hide is refused at its start, but a client is not.

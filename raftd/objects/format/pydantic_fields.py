@@ -7,6 +7,7 @@ import types
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import MISSING
 from functools import partial
 from typing import Any
 
@@ -34,6 +35,26 @@ def resolved(kind: type, annotation: Any, classes: list[type]) -> Any:
         names = declared | vars(sys.modules[kind.__module__])
         return typing.get_type_hints(holder, names, {})["field"]
     return annotation
+
+
+def default_of(field: Any) -> Any:
+    return MISSING if type(field.default).__name__ == "PydanticUndefinedType" else field.default
+
+
+def type_name(annotation: Any, declared: Mapping[type, Any]) -> str:
+    """Return a name that is the same on every Python, whether or not the type allows None."""
+    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin is typing.Annotated:
+        return type_name(arguments[0], declared)
+    if origin is typing.Literal:
+        arguments, origin = tuple(map(type, arguments)), typing.Union
+    if origin in (typing.Union, types.UnionType):
+        return " | ".join(sorted({type_name(each, declared) for each in arguments} - {"NoneType"}))
+    kind = origin or annotation
+    name = declared[kind].name if isinstance(kind, type) and kind in declared else None
+    name = name or getattr(kind, "__name__", None) or getattr(kind, "__forward_arg__", "...")
+    inner = ", ".join(type_name(each, declared) for each in arguments)
+    return f"{name}[{inner}]" if arguments else str(name)
 
 
 def is_field(default: Any) -> bool:

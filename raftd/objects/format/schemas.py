@@ -55,12 +55,13 @@ class Part(NamedTuple):
     # A member without the field cannot tell its value in a new instance: its factory takes the
     # other fields, or it is a ``pydantic.Field`` that works only inside another class.
     is_indirect: bool = False
+    is_unstorable: bool = False  # Its default cannot be stored, so a call that keeps it fails.
 
     def values(self) -> list[str]:
         return [each for each in (self.first, self.default, self.unvalidated) if each is not None]
 
 
-_DEFAULT: Final = "default", "unvalidated", "is_required", "is_indirect"
+_DEFAULT: Final = "default", "unvalidated", "is_required", "is_indirect", "is_unstorable"
 _default_in: Final = attrgetter(*_DEFAULT)
 
 _USUAL: Final = list(Part._field_defaults.items())
@@ -214,6 +215,12 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
         )
     if required := [key for key in new if own.parts[key].is_required]:
         return f"the new field {name}.{required[0]} has no default for older values; give it one"
+    for key, part in own.parts.items():
+        if part.is_unstorable and (key in new or recorded.parts[key].default is not None):
+            return (
+                f"the default of {name}.{key} cannot be stored; declare its class with"
+                " raftd.storable, or give the field another default"
+            )
     if indirect := [key for key in lacked if recorded.parts[key].is_indirect]:
         return _without_indirect(f"{name}.{indirect[0]}", recorded.parts[indirect[0]])
     if indirect := [key for key in gained if own.parts[key].is_indirect]:

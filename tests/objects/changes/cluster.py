@@ -7,6 +7,7 @@ from functools import lru_cache
 
 from raftd.objects.apply.persist import initial_values_command, shapes_command
 from raftd.objects.format import classes, features
+from raftd.objects.format.batch import batch_command, results_in
 from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
 from raftd.state_machine.hosted import ApplyError, ApplyOutcome
 from raftd.state_machine.interface import CannotApply
@@ -75,6 +76,7 @@ class Cluster:
         self.nodes = [Node(Program(source), cluster_version) for _ in range(3)]
         self.cluster_version = cluster_version
         self._log, self._results = [], []  # Commands; the digest and result of each.
+        self._keys = {}  # Idempotency keys, by position in the log.
         self.prepare(self.nodes[0])
 
     def running(self):
@@ -103,13 +105,21 @@ class Cluster:
         call = ObjectCall(MethodSpec(outcome, method, ""), path, args, {})
         if self.cluster_version < 4 and hasattr(call, "without_notes"):
             call = call.without_notes()
-        result = self.propose(node, call.command(utf8=True))
+        return self.outcome(node, self.propose(node, call.command(utf8=True)))
+
+    def batch(self, node, name, arguments, key):
+        """Return the encoded results of the calls that have run."""
+        node.program.enter()
+        calls = [ObjectCall(MethodSpec(outcome, name, ""), "", args, {}) for args in arguments]
+        return results_in(self.propose(node, batch_command(calls, (), 1), key))
+
+    def outcome(self, node, result):
         node.program.enter()
         if CLUSTER_VERSION < 4:
             return outcome(result)
         return outcome(result, node.machine.state.schemas)
 
-    def propose(self, node, command):
+    def propose(self, node, command, key=b""):
         for other in self.nodes:
             try:
                 lacking = node.machine.lacks(command, other.announced)
@@ -121,6 +131,7 @@ class Cluster:
             members = [each.announced for each in self.nodes]
             if getattr(node.machine, "_raftd_unrecorded", lambda *_: "")(command, members):
                 self.record(node)  # The node has its caller wait for that.
+        self._keys[len(self._log)] = key
         self._log.append(command)
         for each in [node, *self.running()]:
             self.catch_up(each)
@@ -132,7 +143,7 @@ class Cluster:
         node.program.enter()
         while node.is_up and (at := node.applied) < len(self._log):
             try:
-                applied = node.apply(self._log[at])
+                applied = node.apply(self._log[at], self._keys.get(at, b""))
             except ApplyError as error:
                 node.is_up, node.failure = False, str(error)
                 return

@@ -65,7 +65,15 @@ class Root(raftd.Replicated):
     def __init__(self):
         self.held = {place.initial}
         self.part, self.spare = Part(), Part()
+        self.offers = 0
         {added}
+
+    @raftd.replicated
+    def offer(self, n, fails, length):
+        self.offers += 1
+        if fails:
+            raise ValueError(repr(build(n)) * (length // 20), build(n))
+        return "x" * length, build(n)
 
     @raftd.replicated
     def renew(self, keeps_old):

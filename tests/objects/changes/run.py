@@ -7,6 +7,7 @@ exactly what it lists. Or else the change is refused with advice, and the cluste
 import random
 from contextlib import suppress
 
+from raftd.state_machine.sessions import RESULT_BYTES_MAX
 from tests.objects.changes import kinds, places
 from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Refused, Wrong
 
@@ -40,6 +41,8 @@ class Run:
         self._releases = dict.fromkeys(self._cluster.nodes, 0)
         self._model = []  # The meaning of each value that is held.
         self._count = 0
+        self._batches = []  # The arguments of each; its number is its idempotency key.
+        self._offers = {}  # By that number: how many of its calls have succeeded.
         self.refusals = 0
 
     def run(self):
@@ -58,7 +61,7 @@ class Run:
             for node in waiting:
                 self._deploy(node, goal)
                 if chance.random() < 0.5:
-                    chance.choice([self._change, self._duplicate, self._renew])(node)
+                    chance.choice([self._change, self._duplicate, self._renew, self._batch])(node)
                 self._examine(node)
             self._cluster.record(chance.choice(nodes))
             self._put(chance.choice(nodes), full=chance.random() < 0.5)
@@ -74,6 +77,7 @@ class Run:
     def _moves(self):
         moves = [self._put, self._put_all, self._make, self._change, self._cluster.record]
         moves += [self._duplicate, self._examine, self._crash, self._save, self._lag, self._renew]
+        moves += [self._batch]
         moves += [self._add_initial_item] * (self._added == "ReplicatedSet")
         return moves + [self._discard] * (self._name == "ReplicatedSet")
 
@@ -136,6 +140,32 @@ class Run:
 
     def _renew(self, node):
         self._call(node, "renew", self._chance.random() < 0.5)
+
+    def _batch(self, node):
+        """Send calls that raise or return instances in one entry, or repeat an earlier entry."""
+        chance, batches = self._chance, self._batches
+        # After one long result, a few calls reach the limit at which a batch ends.
+        first = 0, chance.random() < 0.1, RESULT_BYTES_MAX - chance.randrange(6000)
+        others = [(n, chance.random() < 0.5, chance.randrange(3000 // n**2)) for n in range(1, 7)]
+        batches.append([first, *others])
+        number = chance.randrange(len(batches)) if chance.random() < 0.3 else len(batches) - 1
+        results = self._cluster.batch(node, "offer", batches[number], b"%d" % number)
+        self._revive()
+        ran = batches[number][: len(results)]
+        self._offers.setdefault(number, sum(not fails for _, fails, _ in ran))
+        for call, result in zip(ran, results, strict=True):
+            if result is not None:  # Otherwise it was too long to remember.
+                self._check_offer(node, result, *call[:2])
+
+    def _check_offer(self, node, result, number, fails):
+        try:
+            values, has_failed = self._cluster.outcome(node, result)[1:], False
+        except ValueError as error:
+            values, has_failed = error.args[1:], True
+        module = node.program.enter()
+        expected = _order(module.meaning(module.build(number)))
+        if has_failed != fails or any(_order(module.meaning(each)) != expected for each in values):
+            raise Wrong(f"call {number} of a batch has the result {result[-200:]}")
 
     def _examine(self, node):
         """Members must give the same answers, which the digest has."""
@@ -249,6 +279,8 @@ class Run:
             except LookupError as error:
                 raise Wrong(f"a member cannot read a value: {error}") from None
             self._compare(meanings)
+            if node.root.offers != sum(self._offers.values()):
+                raise Wrong("a member has skipped or repeated a call of a batch")
             if hasattr(module, "is_intact") and not all(map(module.is_intact, values)):
                 raise Wrong("a stored field hides a member of its class")
             if self._name in ("set", "key", "ReplicatedSet"):
