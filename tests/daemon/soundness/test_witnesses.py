@@ -442,6 +442,8 @@ def test_copies_whose_source_is_down_do_not_overwrite_the_opponent(source_has_to
             cluster[node_id].start()
         wait_for("the first copies", lambda: serves(cluster[4]) and serves(cluster[5]))
         cluster.go_on_without_the_log(1, 4, 5)
+        if source_has_told:
+            wait_for_dispute(cluster[4], cluster[5])
         cluster[1].terminate()
         for node_id in (4, 5):
             cluster.restart(node_id)
