@@ -26,6 +26,7 @@ from raftd.objects.format.features import (
 from raftd.objects.state.link import ObjectRoute, Pause
 from raftd.objects.state.publish import restore
 from raftd.objects.state.runner import run_read
+from raftd.service.service import Service
 from raftd.state_machine.applier import ApplyOutcome
 from raftd.state_machine.hosted import HostedMachine
 from raftwire.errors import AdminError, Code, Outcome
@@ -326,12 +327,14 @@ def _is_called_by_node() -> bool:
     """
     if applying.version:
         return True
+    logger_modules = {kind.__module__ for kind in type(_log).__mro__}
     for frame, _ in traceback.walk_stack(sys._getframe()):
         if frame.f_code is HostedMachine.query.__code__:
             return False  # Another node of this process would pass the data on.
         module = str(frame.f_globals.get("__name__"))
-        is_own_record = module == "logging" and frame.f_locals.get("self") is _log
-        if is_own_record or module.startswith(_CALLERS_OF_HOOKS):
+        is_own_record = module in logger_modules and frame.f_locals.get("self") is _log
+        is_audit_hook = frame.f_code is Service._recorded.__code__
+        if is_own_record or is_audit_hook or module.startswith(_CALLERS_OF_HOOKS):
             return True
     return False
 

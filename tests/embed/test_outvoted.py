@@ -358,6 +358,36 @@ def test_it_logs_and_is_repaired_although_the_logging_reads_the_object(start, mo
     cluster.wait_for(lambda: "state saved" in caplog.text)
 
 
+@pytest.mark.parametrize("method", ["error", "handle"])
+def test_a_subclass_of_its_logger_reads_the_object(start, monkeypatch, tmp_path, method):
+    cluster = start(size=3, objects={"shop": Shop})
+    shop, logger = cluster.object(3, "shop"), logging.getLogger("raftd")
+
+    def with_balance(self, *args, **kwargs):
+        assert shop.balance >= 0
+        getattr(logging.Logger, method)(self, *args, **kwargs)
+
+    path, kind = tmp_path / "log", type("ShopLogger", (logging.Logger,), {method: with_balance})
+    with path.open("w") as stream, monkeypatch.context() as patch:
+        patch.setattr(logger, "handlers", [logging.StreamHandler(stream)])
+        patch.setattr(logger, "__class__", kind)
+        outvote(cluster, 3)
+        cluster.node(3).wait_for(lambda _: not logger.error("after the verdict"))
+        cluster.wait_for(lambda: "after the verdict" in path.read_text())
+        check_refused(lambda: shop.balance)
+
+
+def test_another_node_takes_a_write_whose_audit_hook_reads_the_object(start):
+    class AuditedTill(Till):
+        def recorded(self, command):
+            return "sale" if self.shop.balance else ""
+
+    cluster = start(size=3, objects={"shop": Shop})
+    other = start(lambda: AuditedTill(cluster.object(3, "shop"))).node(1)
+    outvote(cluster, 3)
+    assert other.client.propose(b"x").index
+
+
 def test_a_node_that_fails_to_load_the_new_state_is_not_repaired(start, monkeypatch):
     cluster = start(size=3, objects={"shop": Shop})
     node, shop = cluster.node(3), cluster.object(3, "shop")
