@@ -12,8 +12,10 @@ async def test_a_released_log_is_compacted_without_a_write(nodes):
     member = nodes.members[1]
     with nodes.patch.context() as patch:
         patch.setattr(member.snapshots._hold, "needed_from", lambda first, _: first)
-        await nodes.apply(puts(50))
-        member.compaction.reconsider()
+        for put in puts(50):
+            await nodes.propose(put)
+            # The node itself notes the size once per tick, in which a fast machine writes many.
+            member.compaction.reconsider()
         assert log_bytes(member) > 500 * KIB
     async with asyncio.timeout(30):
         await until(lambda: log_bytes(member) < 400 * KIB)
