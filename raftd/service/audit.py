@@ -49,8 +49,6 @@ _NAMES_MAX: Final = 10
 
 FOLLOWED: Final = frozenset({"propose", "log_read"})
 """The kinds of request that are logged with their result if a remote client makes them."""
-BEGUN: Final = frozenset({"watch", "leases"})
-"""Those that are logged when they begin; see `AuditLog.began`."""
 
 
 @dataclass(slots=True)
@@ -167,23 +165,26 @@ class AuditLog:
     def _is_for_kv(self, request: Request) -> bool:
         return (request.state_machine or self._default_machine) == "kv"
 
-    def began(self, user: User, request: Request) -> None:
-        """Log a remote client's watch, or its renewal of leases."""
-        if request.HasField("watch") and self._is_for_kv(request):
+    def renewal(self, user: User, request: Request) -> None:
+        """Log a remote client's renewal of leases."""
+        if (left_out := self._left_out(self._renewed, user, "renew")) is not None:
+            leases = request.leases.ids[:_NAMES_MAX]
+            self._write(user, left_out, {"result": "started", "verb": "renew", "leases": leases})
+
+    def watch_request(self, user: User, request: Request) -> None:
+        """Log the start of a remote client's watch of any state machine."""
+        if self._is_for_kv(request):
             self.watch(user, _parsed(KvWatch, request.watch.data))
-        elif request.HasField("watch"):
-            machine = request.state_machine or self._default_machine
-            self._sampled(self._written, user, "watch", state_machine=machine)
-        elif request.leases.renew:
-            self._sampled(self._renewed, user, "renew", leases=request.leases.ids[:_NAMES_MAX])
+        else:
+            self._watch_began(user, state_machine=request.state_machine or self._default_machine)
 
     def watch(self, user: User, wanted: KvWatch) -> None:
         """Log the start of a watch of ``kv``."""
-        self._sampled(self._written, user, "watch", **_subject_of(wanted))
+        self._watch_began(user, **_subject_of(wanted))
 
-    def _sampled(self, sampler: _Sampler, user: User, verb: str, **facts: object) -> None:
-        if (left_out := self._left_out(sampler, user, verb)) is not None:
-            self._write(user, left_out, {"result": "started", "verb": verb, **facts})
+    def _watch_began(self, user: User, **facts: object) -> None:
+        if (left_out := self._left_out(self._written, user, "watch")) is not None:
+            self._write(user, left_out, {"result": "started", "verb": "watch", **facts})
 
     def refused(self, user: User, verb: str, via: int = 0) -> None:
         """Log that a user lacks the right for a request."""

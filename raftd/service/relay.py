@@ -24,8 +24,8 @@ class Relaying(ABC):
         self._node, self._view = member.consensus, member.consensus.cluster
 
     @abstractmethod
-    def _take(self, caller: Caller, request: Request) -> None:
-        """Serve on this node a request that has passed the gate."""
+    def _take(self, caller: Caller, request: Request, body: str | None) -> None:
+        """Serve on this node a request of the kind ``body`` that has passed the gate."""
 
     def not_leader(self) -> AdminError:
         """Return the refusal of a request that only the leader serves."""
@@ -53,7 +53,7 @@ class Relaying(ABC):
             return await self.forward(caller, leader_id, request, left)
         # This node has become the leader meanwhile.
         local = InProcessCaller(self.answers, caller.user, Account(limited=False))
-        self._take(local, _for_leader(request, left))
+        self._take(local, _for_leader(request, left), request.WhichOneof("body"))
         return await local.answer()
 
     def forward(

@@ -26,7 +26,7 @@ from raftd.member import Member
 from raftd.membership.change import error_of
 from raftd.service.access import rule_of
 from raftd.service.answers import Answers
-from raftd.service.audit import BEGUN, FOLLOWED, AuditLog
+from raftd.service.audit import FOLLOWED, AuditLog
 from raftd.service.availability import Availability
 from raftd.service.budget import Rounds
 from raftd.service.capacity import Capacity, Malformed, OverLimit
@@ -104,14 +104,16 @@ class Service(Relaying):
         """Take a request; ``caller`` is answered, now or later."""
         if (refused := self.gate.check(caller.user, request, caller.via)) is not None:
             caller.request_failed(request.id, refused)
-        elif caller.via or not caller.user.name:
-            self._take(caller, request)
-        elif (body := request.WhichOneof("body")) in FOLLOWED:
-            self._take(self.audit.follow(caller, request, self._recorded(request)), request)
-        else:
-            if body in BEGUN:
-                self.audit.began(caller.user, request)
-            self._take(caller, request)
+            return
+        body = request.WhichOneof("body")
+        if caller.user.name and not caller.via:
+            if body in FOLLOWED:
+                caller = self.audit.follow(caller, request, self._recorded(request))
+            elif body == "leases" and request.leases.renew:
+                self.audit.renewal(caller.user, request)
+            elif body == "watch":
+                self.audit.watch_request(caller.user, request)
+        self._take(caller, request, body)
 
     def _recorded(self, request: Request) -> str:
         """Return the name under which a state machine wants a proposal logged; empty: none."""
@@ -123,8 +125,7 @@ class Service(Relaying):
             return recorded_at(propose.data, self.member.versions.current)
         return hosted.machine.recorded(propose.data)
 
-    def _take(self, caller: Caller, request: Request) -> None:
-        body = request.WhichOneof("body")
+    def _take(self, caller: Caller, request: Request, body: str | None) -> None:
         if (name := request.state_machine) not in self._machines and not self._hosts(name):
             refused = self._serve_at_version_2(caller, request, name)
         elif body == "propose":
@@ -162,7 +163,7 @@ class Service(Relaying):
             if (refused := self.gate.check(caller.user, request, caller.via)) is not None:
                 caller.request_failed(request.id, refused)
             else:
-                self._take(caller, request)
+                self._take(caller, request, request.WhichOneof("body"))
 
         return self._start(caller, request, serve_later)
 

@@ -11,6 +11,7 @@ import json
 import sys
 from collections import Counter
 from pathlib import Path
+from unittest.mock import patch
 
 from google.protobuf.json_format import ParseDict
 from h2.connection import H2Connection
@@ -18,6 +19,7 @@ from h2.connection import H2Connection
 import raftd
 from raftctl.ports import free_port
 from raftd.etcd.port import etcd_server
+from raftd.service import budget
 from raftd.telemetry.logger import new_log
 from tests.bench.machine import scratch
 from tests.etcd.grpc_client import BY_PATH
@@ -117,13 +119,13 @@ def _counted():
 
 
 async def _cost(client, name):
-    """Return the cheapest of some requests: others meet a timer, or the end of a round."""
+    """Return the median of some requests: one that meets a timer costs more, or even less."""
     samples = []
     for _ in range(_SAMPLES):
         with _counted() as counts:
             await client.ask(*REQUESTS[name])
         samples.append(counts)
-    return min(samples, key=Counter.total)
+    return sorted(samples, key=Counter.total)[_SAMPLES // 2]
 
 
 async def measure(folder, protocols, names):
@@ -133,7 +135,12 @@ async def measure(folder, protocols, names):
         await port.post("lease/grant", {"ID": _LEASE, "TTL": 600})
         # As at a high rate, however slow this machine is: writes are counted, not logged.
         port.backend.service.audit._written._most = 0
-        with contextlib.closing(etcd_server(port.backend.service, new_log())) as server:
+        # On a busy machine most requests would meet this timer, or the end of a round.
+        port.backend.service.availability.close()
+        with (
+            patch.object(budget, "clock", lambda: 0.0),
+            contextlib.closing(etcd_server(port.backend.service, new_log())) as server,
+        ):
             await server.listen(f"127.0.0.1:{number}")
             for protocol in protocols:
                 reader, writer = await asyncio.open_connection("127.0.0.1", number)
