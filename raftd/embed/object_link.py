@@ -2,13 +2,12 @@
 
 import asyncio
 import logging
-import sys
-import traceback
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
 from raftd.embed.batcher import Batcher
+from raftd.embed.callers import is_called_by_node
 from raftd.embed.member_handle import MemberHandle
 from raftd.objects.apply.machine import ObjectMachine
 from raftd.objects.apply.persist import initial_values_command, shapes_command
@@ -19,22 +18,17 @@ from raftd.objects.format.calls import ObjectCall
 from raftd.objects.format.features import (
     ROWS_VERSION,
     SCHEMAS_VERSION,
-    applying,
     features_at,
     using_schemas,
 )
 from raftd.objects.state.link import ObjectRoute, Pause
 from raftd.objects.state.publish import restore
 from raftd.objects.state.runner import run_read
-from raftd.service.service import Service
 from raftd.state_machine.applier import ApplyOutcome
-from raftd.state_machine.hosted import HostedMachine
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.steps import run_steps_async
 
 _log = logging.getLogger("raftd")
-
-_CALLERS_OF_HOOKS: Final = ("raftd.consensus.", "raftd.duties.versions", "raftd.state_machine.")
 
 
 class NodeLink(ObjectRoute):
@@ -78,7 +72,7 @@ class NodeLink(ObjectRoute):
         return self._inherited_verdicts + self.access.times_outvoted
 
     def require_sound(self) -> None:
-        if (error := self.access.outvoted_error()) is not None and not _is_called_by_node():
+        if (error := self.access.outvoted_error()) is not None and not is_called_by_node():
             raise error
 
     def attach(self) -> None:
@@ -317,26 +311,6 @@ class NodeLink(ObjectRoute):
 
     async def pause_async(self, step: Pause) -> None:
         await self._state.pause_async(step)
-
-
-def _is_called_by_node() -> bool:
-    """Return whether a node is running a replicated method or a hook, or is logging.
-
-    Those must still read: an outvoted member starts, applies the log and reports. Only such a
-    member looks at the stack, whereas a flag would cost time at every entry.
-    """
-    if applying.version:
-        return True
-    logger_modules = {kind.__module__ for kind in type(_log).__mro__}
-    for frame, _ in traceback.walk_stack(sys._getframe()):
-        if frame.f_code is HostedMachine.query.__code__:
-            return False  # Another node of this process would pass the data on.
-        module = str(frame.f_globals.get("__name__"))
-        is_own_record = module in logger_modules and frame.f_locals.get("self") is _log
-        is_audit_hook = frame.f_code is Service._recorded.__code__
-        if is_own_record or is_audit_hook or module.startswith(_CALLERS_OF_HOOKS):
-            return True
-    return False
 
 
 def _concerns_every_call(error: AdminError) -> bool:

@@ -1,10 +1,13 @@
 """An embedded node whose objects differ from the majority's serves nothing until it is repaired."""
 
+import asyncio
 import logging
 import os
+import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -301,6 +304,47 @@ def test_hooks_still_read_the_object_to_load_it_and_to_apply_the_log(start):
     check_refused(lambda: shop.balance, lambda: cluster.node(3).wait_for(lambda _: shop.balance))
     repair_after_start(cluster.node(3))
     assert shop.total.blocking() == 105
+
+
+class SignalledShop(HookedShop):
+    def apply(self, context, command):
+        if threading.current_thread() is threading.main_thread():
+            signal.raise_signal(signal.SIGUSR1)
+        return super().apply(context, command)
+
+
+HANDLERS = {
+    "named": lambda read: lambda number, frame: read(),
+    "starred": lambda read: lambda *_: read(),
+    "partial": lambda read: partial(lambda work, number, frame: work(), read),
+}
+
+
+@pytest.mark.parametrize("kind", HANDLERS)
+def test_a_signal_handler_is_not_taken_for_the_hook_that_it_interrupts(start, kind):
+    cluster = start(size=3, objects={"shop": SignalledShop})
+    shop, seen = SignalledShop(), set()
+
+    def read():
+        try:
+            seen.add(shop.balance)
+        except raftd.AdminError as error:
+            seen.add(error.code)
+
+    async def apply_a_call(folder):
+        async with raftd.Node(3, cluster.peers, data_dir=folder, objects={"shop": shop}) as node:
+            await node.wait_for(lambda: vars(shop)["balance"] == 905, timeout=DEADLINE)
+
+    outvote(cluster, 3)
+    folder = cluster.node(3)._node._config.data_dir
+    cluster.stop(3)
+    cluster.object(1, "shop").sell("jam", 5)
+    former = signal.signal(signal.SIGUSR1, HANDLERS[kind](read))
+    try:
+        asyncio.run(apply_a_call(folder))
+    finally:
+        signal.signal(signal.SIGUSR1, former)
+    assert seen == {Code.OUTVOTED}
 
 
 class Till(raftd.StateMachine):
