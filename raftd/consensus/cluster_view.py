@@ -14,7 +14,7 @@ from raft.eraftpb import ConfState
 from raftd.consensus.causes import Cause, Problem
 from raftd.consensus.context import NodeContext
 from raftd.consensus.facts import Facts, MemberStatus
-from raftd.consensus.health import missing_in_words, outvoted_reason, removed_advice, why_no_leader
+from raftd.consensus.health import outvoted_reason, removed_advice, why_no_leader, with_missing
 from raftd.consensus.sync import Sync
 from raftd.consensus.tolerance import ids_in_prose
 from raftd.storage.log_store import BOOTSTRAP_INDEX
@@ -436,8 +436,7 @@ class ClusterView:
         """Return the failure of a proposal that a leader has received, with unknown outcome."""
         missing = self.missing_voters()
         text = "the proposal was sent to a leader, but was not applied here in time"
-        if missing:
-            text += f"; unreachable from node {self.id}: {missing_in_words(missing)}"
+        text = with_missing(text, f"unreachable from node {self.id}", missing)
         return AdminError(Code.TIMEOUT_UNKNOWN, text, details=_unreachable(missing))
 
 

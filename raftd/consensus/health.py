@@ -364,9 +364,9 @@ def _refusal_reasons(facts: Facts, leader: int) -> Iterator[Problem]:
             yield replace(refusal, what=f"takes no writes: {refusal.text}", member=member)
 
 
-def missing_in_words(missing: Mapping[int, str]) -> str:
-    """Format disconnected members with their reasons."""
-    return ", ".join(f"{member} ({why})" for member, why in missing.items())
+def with_missing(text: str, label: str, missing: Mapping[int, str]) -> str:
+    """Return ``text`` and a line for each disconnected member, with its reason."""
+    return in_lines(text, *(f"{label}: {member} ({why})" for member, why in missing.items()))
 
 
 def keep_longer_logs(node_id: int) -> str:
@@ -415,8 +415,9 @@ def why_no_leader(facts: Facts) -> Problem:
         return Problem(
             Cause.FIRST_START,
             State.UNHEALTHY,
-            f"a new cluster starts when all its first members have met; missing: "
-            f"{missing_in_words(waits_for)}",
+            with_missing(
+                "a new cluster starts when all its first members have met", "missing", waits_for
+            ),
             next(remedies, "")
             or "start the missing members; if this cluster existed before, the data of this node "
             "is lost, or its disk is not mounted: check --data-dir",
@@ -448,11 +449,11 @@ def why_no_leader(facts: Facts) -> Problem:
     )
     text = (
         f"no quorum: {counts} reachable, "
-        f"{'a majority of each is' if joint else majority(len(without_quorum[0][0]))} needed; "
-        f"unreachable: {missing_in_words(missing)}"
+        f"{'a majority of each is' if joint else majority(len(without_quorum[0][0]))} needed"
     )
     if joint and without_quorum == majorities[:1]:
         text += "; the new voters of a membership change are missing"
+    text = with_missing(text, "unreachable", missing)
     return Problem(Cause.NO_QUORUM, State.UNHEALTHY, text, _way_out(facts))
 
 

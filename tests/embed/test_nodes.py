@@ -177,7 +177,7 @@ def test_data_of_another_state_machine_is_refused(tmp_path: Path) -> None:
 
 async def start_the_first(folder: Path) -> None:
     async with raftd.Node(1, addresses(), data_dir=folder, state_machine=Sum(), **QUICK) as node:
-        with pytest.raises(TimeoutError, match=r"missing: 2 .*, 3 "):
+        with pytest.raises(TimeoutError, match=r"missing: 2 .*;\nmissing: 3 "):
             await node.ready(timeout=0.1)
         closing = asyncio.create_task(node.close())
         await asyncio.sleep(0)

@@ -114,7 +114,7 @@ def test_a_majority_without_data_founds_no_second_cluster() -> None:
         with cluster.client(1, 2, timeout=3.0) as client, pytest.raises(AdminError) as caught:
             client.propose(b"beside it")
         assert caught.value.code == Code.NO_QUORUM
-        assert "when all its first members have met; missing: 3 (" in caught.value.message
+        assert "when all its first members have met;\nmissing: 3 (" in caught.value.message
         cluster[3].start()
         # The third knows that they have lost their data.
         assert [cluster[node_id].wait() for node_id in (1, 2)] == [4, 4]

@@ -104,7 +104,7 @@ def test_each_situation(changes: dict[str, Any], state: str, cause: str, advice:
 def test_all_missing_nodes_are_named() -> None:
     reason = judge(facts(config=JOINT, leader=0, missing=missing(2, 3, 4, 5))).reasons[0]
     assert "1 of 3 new voters and 1 of 3 old voters reachable" in reason.text
-    assert "unreachable: 2 (connection refused), 3 (" in reason.text
+    assert "unreachable: 2 (connection refused);\nunreachable: 3 (" in reason.text
     assert reason.advice.startswith("start nodes 2, 3, 4, 5 if")
 
 
