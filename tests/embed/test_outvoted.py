@@ -313,7 +313,17 @@ class SignalledShop(HookedShop):
         return super().apply(context, command)
 
 
+class Handler:
+    def __init__(self, read):
+        self.read = read
+
+    def __call__(self, number, frame):
+        self.read()
+
+
 HANDLERS = {
+    "instance": Handler,
+    "method": lambda read: Handler(read).__call__,
     "named": lambda read: lambda number, frame: read(),
     "starred": lambda read: lambda *_: read(),
     "partial": lambda read: partial(lambda work, number, frame: work(), read),
@@ -361,6 +371,34 @@ class Till(raftd.StateMachine):
 
     def query(self, reader, request):
         return b"%d" % self.shop.balance
+
+
+class IntrospectiveTill(Till):
+    seen = None
+
+    def apply(self, context, command):
+        arguments = locals()
+        del arguments["self"]
+        self.seen = self.balance_for(sys._getframe()), sorted(arguments)
+        return b""
+
+    def balance_for(self, frame):
+        return self.shop.balance
+
+
+class LoggerOfThisModule(logging.Logger):
+    pass
+
+
+@pytest.mark.parametrize("kind", [logging.Logger, LoggerOfThisModule])
+def test_a_read_leaves_the_variables_of_a_hook_alone(start, monkeypatch, kind):
+    monkeypatch.setattr(logging.getLogger("raftd"), "__class__", kind)
+    cluster = start(size=3, objects={"shop": Shop})
+    till = IntrospectiveTill(cluster.object(3, "shop"))
+    other = start(lambda: till).node(1)
+    outvote(cluster, 3)
+    other.propose(b"x")
+    assert till.seen == (900, ["command", "context"])
 
 
 def test_it_starts_although_a_machine_reads_the_object_for_its_features(start):
