@@ -177,6 +177,11 @@ def lines_of(text: str) -> list[str]:
     return text.split(SEPARATOR) if text else []
 
 
+def on_one_line(text: str) -> str:
+    """Join the lines that `in_lines` has made, for an output with one record on a line."""
+    return text.replace(SEPARATOR, "; ")
+
+
 def in_lines(*texts: str) -> str:
     """Join texts, each on lines of its own. Steps that several of them share come once, last."""
     lines = [line for text in texts for line in lines_of(text)]

@@ -13,6 +13,7 @@ from raftctl.options import FROM_ZERO
 from raftctl.output import Styled, printable, safe
 from raftctl.session import Session
 from raftwire import admin
+from raftwire.errors import on_one_line
 
 if TYPE_CHECKING:
     from raftwire.proto.admin_pb2 import Event
@@ -59,9 +60,11 @@ def events(
 def event_text(event: Event) -> Styled:
     """Return ``12:00:01 election  leadership leader=2 role=follower term=7``."""
     clock = time.strftime("%H:%M:%S", time.localtime(event.time_ms / 1000))
-    fields = " ".join(
-        f"{name}={printable(value.encode())}" for name, value in sorted(event.fields.items())
-    )
+    values = {
+        name: on_one_line(value) if name in ("advice", "reason") else value
+        for name, value in sorted(event.fields.items())
+    }
+    fields = " ".join(f"{name}={printable(value.encode())}" for name, value in values.items())
     text = f"{clock} {event.kind:<8} {event.message} {fields}".rstrip()
     return Styled(text, STYLES.get(event.level, ""))
 

@@ -12,6 +12,7 @@ from raftd.etcd.errors import EtcdError
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.web.server import METRICS_KIND, Answer, Request
 from raftwire.admin import Request as AdminRequest
+from raftwire.errors import on_one_line
 
 JSON_KIND: Final = "application/json"
 
@@ -63,7 +64,7 @@ def json_line(found: Mapping[str, object]) -> bytes:
 def _health(backend: Backend, query: _Query, *, details: bool) -> Answer:
     """Say whether the node serves reads and writes; with ``serializable``, whether it is alive."""
     health = backend.member.health()
-    healthy, reason = health.ready, "; ".join(each.text for each in health.reasons)
+    healthy, reason = health.ready, "; ".join(on_one_line(each.text) for each in health.reasons)
     if not healthy:  # Otherwise an alarm is another member's, and the cluster does without it.
         alarms = {pb.AlarmType.Name(each.alarm) for each in cluster.active_alarms(backend)}
         if alarms.issubset(query.get("exclude", ())):

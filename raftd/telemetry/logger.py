@@ -17,7 +17,7 @@ from typing import Any, Final, TextIO
 from structlog.stdlib import BoundLogger, filter_by_level
 
 from raftd.telemetry.output import Output, device_of, is_journal
-from raftwire.errors import SEPARATOR
+from raftwire.errors import on_one_line
 
 Log = BoundLogger
 
@@ -96,7 +96,7 @@ class _LineFormatter(logging.Formatter):
 
 def _escaped(value: object) -> str:
     # Escape untrusted text, which could otherwise forge log lines or control the terminal.
-    text = str(value).replace(SEPARATOR, "; ")
+    text = on_one_line(str(value))
     quoted = (" " in text and isinstance(value, str)) or not text.isprintable()
     return repr(text) if quoted else text
 

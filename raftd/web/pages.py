@@ -17,6 +17,7 @@ from raftd.process.watchdog import Watchdog
 from raftd.web.hosts import OwnHosts
 from raftd.web.overview import Overview as Overview
 from raftd.web.server import METRICS_KIND, Answer, Request
+from raftwire.errors import on_one_line
 
 _PATHS: Final = ("/", "/livez", "/metrics", "/readyz", "/status", "/status.json")
 
@@ -60,7 +61,7 @@ class Pages:
         health = self._member.health()
         if self._member.consensus.closing:
             return Answer(503, b"stopping\n")
-        text = "".join(f"{reason.text}: {reason.advice}\n" for reason in health.reasons)
+        text = "".join(on_one_line(f"{each.text}: {each.advice}") + "\n" for each in health.reasons)
         return Answer(200 if health.ready else 503, (text or "ready\n").encode())
 
 
