@@ -167,7 +167,10 @@ def test_doctor_of_running_nodes(cluster: Cluster) -> None:
     ran = on(cluster[1], "doctor")
     assert ran.code == 7
     assert ran.out.startswith("[fail] no quorum")
-    assert "start nodes 2, 3" in ran.out.splitlines()[1]
+    second, third, advice = ran.out.splitlines()[1:4]
+    assert "unreachable: 2 (" in second
+    assert "unreachable: 3 (" in third
+    assert "start nodes 2, 3" in advice
 
 
 @pytest.mark.long

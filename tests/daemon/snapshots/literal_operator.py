@@ -60,7 +60,8 @@ class Operator:
         """Return the printed steps of the first finding."""
         lines = self.run("raftctl doctor --data-dir DIR", node, check=False).out.splitlines()
         assert re.match(r"\[(warn|fail)\]", lines[0]), lines
-        return [line.strip() for line in itertools.takewhile(lambda x: x[0] == " ", lines[1:])]
+        below = (line.strip() for line in itertools.takewhile(lambda x: x[0] == " ", lines[1:]))
+        return [line for line in below if not re.match(r"(unreachable|missing): \d+ \(", line)]
 
     def follow(self, steps):
         """Take the steps in their order, until the cluster serves."""
