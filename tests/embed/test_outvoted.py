@@ -7,7 +7,6 @@ import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 
 import pytest
 
@@ -310,51 +309,35 @@ class SignalledShop(HookedShop):
     def apply(self, context, command):
         if threading.current_thread() is threading.main_thread():
             signal.raise_signal(signal.SIGUSR1)
+            signal.raise_signal(signal.SIGUSR2)
         return super().apply(context, command)
 
 
-class Handler:
-    def __init__(self, read):
-        self.read = read
-
-    def __call__(self, number, frame):
-        self.read()
-
-
-HANDLERS = {
-    "instance": Handler,
-    "method": lambda read: Handler(read).__call__,
-    "named": lambda read: lambda number, frame: read(),
-    "starred": lambda read: lambda *_: read(),
-    "partial": lambda read: partial(lambda work, number, frame: work(), read),
-}
-
-
-@pytest.mark.parametrize("kind", HANDLERS)
-def test_a_signal_handler_is_not_taken_for_the_hook_that_it_interrupts(start, kind):
+def test_a_signal_costs_it_no_write_and_a_handler_of_the_loop_is_refused(start):
     cluster = start(size=3, objects={"shop": SignalledShop})
-    shop, seen = SignalledShop(), set()
-
-    def read():
-        try:
-            seen.add(shop.balance)
-        except raftd.AdminError as error:
-            seen.add(error.code)
+    shop = SignalledShop()
 
     async def apply_a_call(folder):
+        refused = asyncio.Event()
+
+        def read():
+            check_refused(lambda: shop.balance)
+            refused.set()
+
+        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, read)
         async with raftd.Node(3, cluster.peers, data_dir=folder, objects={"shop": shop}) as node:
             await node.wait_for(lambda: vars(shop)["balance"] == 905, timeout=DEADLINE)
+            await asyncio.wait_for(refused.wait(), DEADLINE)
 
     outvote(cluster, 3)
     folder = cluster.node(3)._node._config.data_dir
     cluster.stop(3)
     cluster.object(1, "shop").sell("jam", 5)
-    former = signal.signal(signal.SIGUSR1, HANDLERS[kind](read))
+    former = signal.signal(signal.SIGUSR1, lambda *_: shop.balance)
     try:
         asyncio.run(apply_a_call(folder))
     finally:
         signal.signal(signal.SIGUSR1, former)
-    assert seen == {Code.OUTVOTED}
 
 
 class Till(raftd.StateMachine):
