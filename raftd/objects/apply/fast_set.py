@@ -8,8 +8,9 @@ from typing import Any, Final
 from raftd.objects.apply.persist import store_rows
 from raftd.objects.format.batch import Group
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import encode, encode_row
+from raftd.objects.format.codec import encode
 from raftd.objects.format.features import applying
+from raftd.objects.format.rows import encode_row
 from raftd.objects.format.tables import DICT, OBJECT, STAMP
 from raftd.objects.state.base import BUILT_IN
 from raftd.objects.state.history import Commit

@@ -24,7 +24,6 @@ import re
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from datetime import timedelta
 from decimal import Decimal
 from functools import lru_cache
@@ -33,8 +32,8 @@ from typing import Any, Final
 from raftd.objects.format import carried, classes, instances, placeholders, standard_types
 from raftd.objects.format.features import OUTSIDE, applying, using
 from raftd.objects.format.instances import CARRIED, EXACT, NAMES, VERSION, Stored
-from raftd.objects.format.nesting import nesting, parse_without_stack
-from raftd.objects.format.schemas import OPEN_MODEL, Schema
+from raftd.objects.format.nesting import parse_without_stack
+from raftd.objects.format.schemas import OPEN_MODEL, RECORDS, Schema
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet, in_order
 
 TAG: Final = "$raftd"
@@ -56,7 +55,7 @@ CLASS_BYTES: Final = b'"$raftd":["class"'
 _DEFAULTS_BYTES: Final = b'"$raftd":["defaults"'
 _DEFAULTS_PART: Final = re.compile(rb',\{"\$raftd":\["defaults","(?:[^"\\]++|\\.)*+"\]\}')
 _NOTE_BYTES: Final = b'"$raftd.'
-_EXACT_BYTES: Final = b',"%b":true' % EXACT.encode()
+EXACT_BYTES: Final = b',"%b":true' % EXACT.encode()
 _TYPED: Final = re.compile(rb'"\$raftd": ?\["(?!(?:dict|OrderedDict|Counter|defaultdict)")')
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _FACTORIES: Final[dict[str, Any]] = {
@@ -148,45 +147,6 @@ def encode_result(value: Any, where: str) -> bytes:
     return encode(value, where, quiet=True, depth_max=VALUE_DEPTH_MAX)
 
 
-def encode_row(value: Any, where: str, before: bytes | None, string_keys: bool) -> bytes:
-    """Return the JSON to store for a value; ``before`` itself if that means the same value.
-
-    Raises:
-        Unstorable: It cannot be stored.
-    """
-    features = applying.features
-    if not features.fixed_limits:
-        if before and type(value) not in _SCALARS and is_typed(before):
-            # An initial value that cannot be stored yet is no obstacle while it is unchanged.
-            with using(replace(features, typed_values=True)):
-                if encode(value, where, quiet=True) == _rewritten(before):
-                    return before
-        return encode(value, where, string_keys=string_keys)
-    try:
-        row = encode(value, where, string_keys=string_keys, depth_max=VALUE_DEPTH_MAX)
-    except Unstorable:
-        # Earlier releases had no limit. What they have stored may stay, and may shrink.
-        if nesting(before or b"") <= VALUE_DEPTH_MAX:
-            raise
-        row = encode(value, where, string_keys=string_keys)
-        if nesting(row) > nesting(before or b""):
-            raise
-    if row == before:
-        return row
-    if len(row) > VALUE_BYTES_MAX and len(row) > len(before or b""):
-        raise Unstorable(
-            f"{where} has {len(row)} bytes, and at most {VALUE_BYTES_MAX} can be stored; use a"
-            " raftd.ReplicatedDict with smaller items"
-        )
-    # Another version of a class, or of raftd, may have written the same value in another way.
-    may_differ = before and (CLASS_BYTES in before or (b"\\u" in before and not row.isascii()))
-    return before if before and may_differ and _rewritten(before) == row else row
-
-
-def _rewritten(row: bytes) -> bytes:
-    return encode(decode(row), "", quiet=True)
-
-
 def decode(data: bytes) -> Any:
     """Return the value that `encode` has converted to ``data``, however deep it is."""
     try:
@@ -225,7 +185,7 @@ def without_defaults(data: bytes) -> bytes:
         return data
     if _DEFAULTS_BYTES in data:
         data = _DEFAULTS_PART.sub(b"", data)
-    return data.replace(_EXACT_BYTES, b"")  # A member that lacks the class cannot add it.
+    return data.replace(EXACT_BYTES, b"")  # A member that lacks the class cannot add it.
 
 
 def complete(row: bytes) -> bytes:
@@ -491,7 +451,11 @@ class _Encoder:
             tagged = {TAG: [type(value).__name__, [self.convert(item) for item in in_order(value)]]}
         elif type(value) is classes.Unknown:
             name, data, *defaults = value._raftd_payload
-            payload = [name, self.convert(data), *map(_defaults_part, defaults)]
+            schema = applying.schemas.get(name)
+            # Fields are no level of their own, as on the members that have the class.
+            has_fields = schema is not None and schema.family in RECORDS and type(data) is dict
+            data = self._dict(data) if has_fields else self.convert(data)
+            payload = [name, data, *map(_defaults_part, defaults)]
             tagged = {TAG: ["class", payload], **value._raftd_notes}
         else:
             tagged = self._instance(classes.BY_TYPE[type(value)], value)
@@ -527,7 +491,7 @@ class _Encoder:
                 version = notes.get(VERSION, 1)
                 # The call fails now, rather than every later one. The hook gets a copy.
                 again = form.write(form.read(_PLAIN.parse(_dumps(converted)), version), version)
-                is_exact = text_of(again) == _dumps(converted).replace(_EXACT_BYTES.decode(), "")
+                is_exact = text_of(again) == _dumps(converted).replace(EXACT_BYTES.decode(), "")
                 notes = {**notes, EXACT: True} if is_exact and features.in_entry else notes
         return {TAG: ["class", [name, converted]], **notes}
 

@@ -4,8 +4,9 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import Unstorable, decode, encode, encode_row, is_tagged
+from raftd.objects.format.codec import Unstorable, decode, encode, is_tagged
 from raftd.objects.format.features import applying, using_schemas
+from raftd.objects.format.rows import encode_row
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import DELETED, SET
 from raftd.objects.state import shapes

@@ -4,8 +4,9 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping, Mutabl
 from typing import Any, Final, NoReturn
 from weakref import WeakSet
 
-from raftd.objects.format.codec import ItemView, decode, encode_row, is_scalar, string_key
+from raftd.objects.format.codec import ItemView, decode, is_scalar, string_key
 from raftd.objects.format.placeholders import hand_over
+from raftd.objects.format.rows import encode_row
 from raftd.objects.format.tables import STAMP, Draft
 
 _STAMP_BYTES: Final = STAMP.size
