@@ -216,7 +216,7 @@ class Applier(ReplicatedState):
             outcome, result, first = self._apply_keyed(hosted, key, command)
         else:
             outcome, result = hosted.run(hosted.apply, command)
-        if hosted.context.deletes > SAVE_DELETES:
+        if hosted.context.deletes > SAVE_DELETES or hosted.context.wants_save:
             self.due = True
         if hosted.digested is not None and outcome is _APPLIED:
             digested = hosted.digested(hosted.context, result, first is not None)

@@ -124,6 +124,8 @@ class WriteBuffer(Records):
         self.index_older_than = clock.index_older_than
         #: Keys and ranges deleted since the last `flush`.
         self.deletes = 0
+        #: Set by a machine whose next start should find the changes so far, even after a crash.
+        self.wants_save = False
         # The undo log: for each write since `begin`, its key and the previous unsaved value.
         self._undo: list[tuple[bytes, bytes | _Absent | None]] = []
         # Bound to this list, so `_undo` must be changed in place and never assigned again.
@@ -260,7 +262,7 @@ class WriteBuffer(Records):
 
     def flush(self, batch: Batch) -> None:
         """Put all changes into ``batch``: ranges first, because any put inside one came later."""
-        self.deletes = 0
+        self.deletes, self.wants_save = 0, False
         for start, end in self._ranges:
             batch.delete_range(self._family, self._prefix + start, self._prefix + end)
         super().flush(batch)

@@ -45,9 +45,10 @@ from raftd.objects.state.publish import commit, show
 from raftd.objects.state.runner import run_call
 from raftd.objects.state.shapes import SHAPES, is_record
 from raftd.objects.state.state import State
-from raftd.objects.state.transaction import ObjectTransaction
+from raftd.objects.state.transaction import Drafts, ObjectTransaction
 from raftd.state_machine.interface import ApplyContext, CannotApply, CommandRefused
 from raftd.state_machine.stack import run_deep
+from raftd.state_machine.write_buffer import WriteBuffer
 
 T = TypeVar("T")
 
@@ -285,6 +286,7 @@ class Executor:
         if applying.features.records_schemas:
             self._checksum = checksum_of_items(transaction, drafts)
         commit(transaction, drafts, announce=False)
+        _save_records(context, drafts)
 
     def _record(self, context: ApplyContext, command: Command) -> None:
         state = self._state
@@ -301,6 +303,7 @@ class Executor:
         if moves_items:
             self._revision = transaction.revision
         commit(transaction, drafts, announce=moves_items)
+        _save_records(context, drafts)
         if drafts:
             show(state, load_schemas(state, state.tables))
 
@@ -313,6 +316,12 @@ class Executor:
             store_attribute(context, state, "", name)
         context.delete(RECORD_KEY)
         self.record, self._revision = None, context.index
+
+
+def _save_records(context: ApplyContext, drafts: Drafts) -> None:
+    """Have new schemas and shapes saved now: a starting member is checked against saved ones."""
+    if isinstance(context, WriteBuffer) and any(is_record(path) for path, _ in drafts):
+        context.wants_save = True
 
 
 def _call_in_batch(data: bytes, number: int, position: int) -> Command:
