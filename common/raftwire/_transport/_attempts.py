@@ -135,6 +135,10 @@ class Attempts:
         self._spare = spare
         self._backoff = _BACKOFF_FIRST_S
         self._blamed = 0
+        # Failures since the last one that may pass, such as a restart or an election.
+        self._lasting = 0
+        # The last error of a member that is outvoted or removed.
+        self._refusal: AdminError | None = None
         # Connections that failed since the last response.
         self._connects = 0
         # The last error of each endpoint that could not be reached.
@@ -145,9 +149,19 @@ class Attempts:
         """How often all members have been tried."""
         return self._blamed // max(self.sockets, 2 if self._spare else 1)
 
+    @property
+    def choices(self) -> int:
+        """How many connections it takes to try all members."""
+        return self.sockets + self._spare
+
     def blame(self, endpoint: str, error: AdminError) -> None:
         """Note that the next attempt should use another connection."""
         self._blamed += 1
+        self._lasting += 1
+        if error.code in (Code.NOT_MEMBER, Code.OUTVOTED):
+            self._refusal = error
+        elif self._may_repeat(error):
+            self._lasting = 0
         weight = 1 if error.retryable or error.code in TRY_ANOTHER_MEMBER else _PERMANENT_WEIGHT
         self.failures[endpoint] = self.failures.get(endpoint, 0) + weight
 
@@ -176,18 +190,17 @@ class Attempts:
     def _may_connect(self, error: AdminError) -> bool:
         # One more than there are endpoints: the first may be a connection that died while idle.
         if error.code == Code.CONNECT:
-            return self._connects < self.sockets + self._spare
+            return self._connects < self.choices
         return self.sockets > 1 and self._connects < self.sockets
 
     def _may_repeat(self, error: AdminError) -> bool:
-        call, others = self._call, self.sockets + self._spare > 1
+        call, others = self._call, self.choices > 1
+        may_find_one = others and self._lasting < self.choices
         if error.code == Code.NOT_MEMBER:
             # The node was removed, or has not been added yet.
-            untried = self._blamed < self.sockets + self._spare
-            return others and untried and error.outcome is Outcome.NOT_APPLIED
+            return may_find_one and error.outcome is Outcome.NOT_APPLIED
         if error.code == Code.OUTVOTED:
-            untried = self._blamed < self.sockets + self._spare
-            return others and untried and (call.repeatable or error.outcome is Outcome.NOT_APPLIED)
+            return may_find_one and (call.repeatable or error.outcome is Outcome.NOT_APPLIED)
         if not error.retryable:
             return False
         if error.code == Code.CONNECT:
@@ -203,7 +216,9 @@ class Attempts:
 
     def final(self, error: AdminError) -> AdminError:
         """Return the error of all attempts together."""
-        if "socket" in error.details and len(self._unreached) > 1:
+        if self._refusal is not None and error.code == Code.CONNECT and self._may_repeat(error):
+            error = self._refusal  # An advertised address may never be reachable.
+        elif "socket" in error.details and len(self._unreached) > 1:
             # A refused certificate is more informative than a member that is down.
             lasting = (one for one in self._unreached.values() if not one.retryable)
             cause = error if error.outcome is Outcome.UNKNOWN else next(lasting, error)
@@ -282,6 +297,8 @@ class StreamAttempts:
         self._cause: AdminError | None = None
         # Connections that have failed since any other error.
         self._connects = 0
+        # Errors since the last response, or the last error that may pass.
+        self._lasting = 0
         self.delivered()
 
     def answered(self, node: int = 0) -> None:
@@ -289,7 +306,7 @@ class StreamAttempts:
         if node != self._node:
             self._node, self._removed = node, None
         self._answered, self._lost, self._pause = True, False, _RECONNECT_S
-        self._cause = None
+        self._cause, self._lasting = None, 0
 
     def delivered(self) -> None:
         """Restart the timeout, because the reader has received an item."""
@@ -337,10 +354,13 @@ class StreamAttempts:
                 raise error
             if self._lost and now >= self.attempts.deadline and is_closed(error):
                 raise error
-            began_again = self._persistent and error.retryable and now >= self.attempts.deadline
+            self._lasting = 0 if error.retryable else self._lasting + 1
+            has_others = error.code == Code.OUTVOTED and self._lasting < self.attempts.choices
+            persists = self._persistent and (error.retryable or has_others)
+            began_again = persists and now >= self.attempts.deadline
             if not self._lost or began_again or now - self.tried_at > self._resume_timeout:
                 self._lost, self.attempts = True, self._begin()
-            if self._persistent and error.retryable:
+            if persists:
                 pause, self._pause = self._pause, min(2 * self._pause, _BACKOFF_MAX_S)
                 return min(pause, self.deadline - now)
             if ended and now + _RECONNECT_S < self.attempts.deadline:

@@ -204,3 +204,48 @@ def stream_attempts(*, has_begun: bool) -> StreamAttempts:
         timeout=9,
         has_begun=has_begun,
     )
+
+
+def fail(tries: Attempts, error: AdminError, now: float = 0.0) -> float:
+    tries.blame(error.details.get("socket", "/answers"), error)
+    return tries.after(error, now)
+
+
+@pytest.mark.parametrize("code", [Code.OUTVOTED, Code.NOT_MEMBER])
+@pytest.mark.parametrize("outage", [unreachable(), NO_MAJORITY])
+@pytest.mark.parametrize("call", [READ, WRITE])
+def test_a_member_that_may_not_serve_does_not_end_the_wait_for_another(
+    call: Call[Any], outage: AdminError, code: Code
+) -> None:
+    tries, refusal = attempts(call, sockets=2), AdminError(code, "ask another")
+    for _ in range(5):
+        fail(tries, outage)
+        assert fail(tries, refusal) > 0
+    with pytest.raises(AdminError, match=code):  # Now both refuse.
+        fail(tries, refusal)
+
+
+OUTVOTED = AdminError(Code.OUTVOTED, "node 3 is outvoted")
+
+
+def test_a_client_that_awaits_no_restart_gets_the_refusal_at_once() -> None:
+    tries = attempts(READ, sockets=2, waits_for_start=False)
+    fail(tries, unreachable())
+    with pytest.raises(AdminError, match="OUTVOTED"):
+        fail(tries, OUTVOTED)
+
+
+def test_an_endpoint_that_stays_unreachable_does_not_hide_the_refusal() -> None:
+    tries = attempts(READ, sockets=2)
+    fail(tries, OUTVOTED)
+    with pytest.raises(AdminError, match="OUTVOTED"):
+        fail(tries, unreachable(), tries.deadline)
+
+
+def test_a_watch_outlasts_an_outage_unless_all_members_are_outvoted() -> None:
+    reading = stream_attempts(has_begun=True)
+    reading.deadline, late = float("inf"), reading.attempts.deadline + 1
+    for error in (unreachable(), OUTVOTED, OUTVOTED) * 3:
+        assert reading.after(error, late) > 0
+    with pytest.raises(AdminError, match="OUTVOTED"):
+        reading.after(OUTVOTED, late)
