@@ -9,6 +9,7 @@ reported as unknown.
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from functools import lru_cache
 from math import inf
 from time import monotonic
@@ -230,6 +231,9 @@ class Attempts:
                 retryable=error.retryable,
                 details={"sockets": " ".join(self._unreached)},
             )
+        if error.code == Code.OUTVOTED and self._lasting < min(self._blamed, self.choices):
+            error = copy(error)
+            error.retryable = True  # Another member has only been down, or without a leader.
         return after_unknown(error) if self.unknown else error
 
 

@@ -249,3 +249,23 @@ def test_a_watch_outlasts_an_outage_unless_all_members_are_outvoted() -> None:
         assert reading.after(error, late) > 0
     with pytest.raises(AdminError, match="OUTVOTED"):
         reading.after(OUTVOTED, late)
+
+
+@pytest.mark.parametrize(
+    ("codes", "retryable"),
+    [
+        ((Code.OUTVOTED, Code.CONNECT), True),
+        ((Code.CONNECT, Code.OUTVOTED), True),
+        ((Code.NO_QUORUM, Code.OUTVOTED), True),
+        ((Code.OUTVOTED, Code.OUTVOTED), False),
+        ((Code.CONNECT, Code.OUTVOTED, Code.OUTVOTED), False),
+    ],
+)
+def test_the_refusal_is_retryable_while_another_member_may_return(codes, retryable) -> None:
+    tries = attempts(READ, sockets=2)
+    *earlier, last = (AdminError(code, "") for code in codes)
+    for error in earlier:
+        fail(tries, error)
+    with pytest.raises(AdminError, match="OUTVOTED") as caught:
+        fail(tries, last, tries.deadline)
+    assert caught.value.retryable is retryable
