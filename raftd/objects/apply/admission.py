@@ -12,7 +12,8 @@ from raftd.objects.format import classes, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, parse, text_of
 from raftd.objects.format.features import applying
-from raftd.objects.format.instances import EXACT, NAMES, VERSION, Stored, normalize, notes_in
+from raftd.objects.format.instances import Stored, normalize, notes_in
+from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import DICT, STAMP, Table, row_at, sets_in
 from raftd.objects.state.base import layout

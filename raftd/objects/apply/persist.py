@@ -23,7 +23,7 @@ from raftd.objects.format.codec import (
     without_notes,
 )
 from raftd.objects.format.features import Features, applying
-from raftd.objects.format.instances import VERSION
+from raftd.objects.format.notes import VERSION
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below
 from raftd.objects.state import shapes
 from raftd.objects.state.base import BUILT_IN, VIEWS

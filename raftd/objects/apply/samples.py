@@ -10,7 +10,8 @@ from typing import Any, Final
 
 from raftd.objects.format import classes
 from raftd.objects.format.codec import TAG, Need, decode, dump, encode
-from raftd.objects.format.instances import EXACT, VERSION
+from raftd.objects.format.notes import EXACT, VERSION
+from raftd.objects.format.placeholders import Unknown
 from raftd.objects.format.tables import STAMP
 from raftd.state_machine.interface import ApplyContext, Reader
 
@@ -77,5 +78,5 @@ def _has_unknown(data: Any) -> bool:
         return type(data) is list and any(map(_has_unknown, data))
     is_instance = TAG in data and data[TAG][0] == "class"
     return any(map(_has_unknown, data.values())) or (
-        is_instance and type(decode(dump(data, utf8=False))) is classes.Unknown
+        is_instance and type(decode(dump(data, utf8=False))) is Unknown
     )

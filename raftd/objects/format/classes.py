@@ -12,10 +12,9 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
 from types import MemberDescriptorType
-from typing import Any, Final, NoReturn, TypeVar, overload
+from typing import Any, Final, TypeVar, overload
 
 from raftd.objects.format import pydantic_fields, schemas, standard_types
-from raftd.objects.format.features import applying, lacking
 from raftd.objects.format.schemas import Part, Schema
 
 T = TypeVar("T")
@@ -484,69 +483,6 @@ class Model(Record):
 
     def is_argument(self, own: str) -> bool:
         return own not in self.kind.__private_attributes__
-
-
-class Unknown:
-    """A stored value that this program cannot make: it lacks the class, or a member of an enum.
-
-    Older code keeps it, as it keeps attributes that it does not know. Its operators report the
-    missing code to readers, and to methods below cluster version 4; see `placeholders`.
-    """
-
-    __slots__ = ("_raftd_damage", "_raftd_notes", "_raftd_payload")
-    _raftd_payload: list[Any]
-    _raftd_notes: dict[str, Any]
-    _raftd_damage: str  # Set if no member can make it.
-
-    def __init__(self, payload: list[Any], notes: dict[str, Any], damage: str = "") -> None:
-        object.__setattr__(self, "_raftd_payload", payload)
-        object.__setattr__(self, "_raftd_notes", notes)
-        object.__setattr__(self, "_raftd_damage", damage)
-
-    def _lack(self, /, *_: object, **__: object) -> NoReturn:
-        if self._raftd_damage:
-            raise LookupError(self._raftd_damage)
-        name = self._raftd_payload[0]
-        if name in BY_NAME:
-            shown = str(self._raftd_payload[1])[:200]
-            lacking(f"a version of the class {name} that can read {shown}")
-        lacking(f"the class {name}, declared with raftd.storable")
-
-    __getattr__ = __setattr__ = __bool__ = __format__ = __iter__ = __len__ = _lack
-    __getitem__ = __lt__ = __le__ = __gt__ = __ge__ = __int__ = __float__ = __index__ = _lack
-    __setitem__ = __delitem__ = __delattr__ = __call__ = __enter__ = __exit__ = __fspath__ = _lack
-    __neg__ = __pos__ = __abs__ = __invert__ = __round__ = __trunc__ = __next__ = _lack
-    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __matmul__ = __rmatmul__ = _lack
-    __truediv__ = __rtruediv__ = __floordiv__ = __rfloordiv__ = __mod__ = __rmod__ = _lack
-    __divmod__ = __rdivmod__ = __pow__ = __rpow__ = __lshift__ = __rlshift__ = __rshift__ = _lack
-    __rrshift__ = __or__ = __ror__ = __and__ = __rand__ = __xor__ = __rxor__ = _lack
-
-    @property  # type: ignore[misc]
-    def __class__(self) -> type:
-        """Consulted by ``isinstance``, whose answer a method must not get wrong."""
-        return self._lack() if applying.version else Unknown
-
-    def __eq__(self, other: object) -> bool:
-        if type(other) is Unknown:
-            return bool(self._raftd_payload == other._raftd_payload)
-        return self._lack() if applying.version else False
-
-    def __hash__(self) -> int:
-        return hash(self._raftd_payload[0])
-
-    def __repr__(self) -> str:
-        if applying.version:
-            self._lack()
-        return f"<stored {self._raftd_payload[0]}, which this program cannot read>"
-
-    def __deepcopy__(self, memo: object) -> "Unknown":
-        return self
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        """Let an instance be pickled with the fields that it only carries."""
-        if applying.version and not applying.features.records_schemas:
-            self._lack()
-        return Unknown, (self._raftd_payload, self._raftd_notes, self._raftd_damage)
 
 
 @overload

@@ -10,7 +10,7 @@ A value that plain JSON cannot restore is written as ``{"$raftd": [tag, ..., pay
 
 The last form is that of a class without a recorded schema, and of arguments. It has the fields that
 equal their default apart from the others: a member need not know them, and checksums leave them
-out. Further keys beside the tag are the notes of instances.py.
+out. Further keys beside the tag are those of notes.py.
 
 Any other subclass of a JSON type, such as an undeclared IntEnum, becomes that type, with a warning.
 So does a tuple, as in earlier releases, unless it is inside a set or a declared class. Everything
@@ -31,8 +31,10 @@ from typing import Any, Final
 
 from raftd.objects.format import carried, classes, instances, placeholders, standard_types
 from raftd.objects.format.features import OUTSIDE, applying, using
-from raftd.objects.format.instances import CARRIED, EXACT, NAMES, VERSION, Stored
+from raftd.objects.format.instances import Stored
 from raftd.objects.format.nesting import parse_without_stack
+from raftd.objects.format.notes import CARRIED, EXACT, NAMES, VERSION
+from raftd.objects.format.placeholders import Unknown
 from raftd.objects.format.schemas import OPEN_MODEL, RECORDS, Schema
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet, in_order
 
@@ -341,7 +343,7 @@ class _Encoder:
         if kind is not dict and kind is not list and self._typed:
             if standard := standard_types.BY_TYPE.get(kind):
                 return {TAG: [standard.tag, standard.write(value)]}
-            if kind in _SETS or kind in classes.BY_TYPE or kind is classes.Unknown:
+            if kind in _SETS or kind in classes.BY_TYPE or kind is Unknown:
                 method = self._exactly
         if method is None:
             if isinstance(value, ItemView):
@@ -449,7 +451,7 @@ class _Encoder:
         self._exact, self._string_keys = True, False
         if type(value) in _SETS:
             tagged = {TAG: [type(value).__name__, [self.convert(item) for item in in_order(value)]]}
-        elif type(value) is classes.Unknown:
+        elif type(value) is Unknown:
             name, data, *defaults = value._raftd_payload
             schema = applying.schemas.get(name)
             # Fields are no level of their own, as on the members that have the class.
@@ -635,9 +637,9 @@ class _Decoder:
                 if not (applying.features.in_entry and applying.features.records_schemas):
                     raise Unreadable(f"a decode= of {name} that can read it ({error!r})") from None
             elif isinstance(error, instances.Damaged):
-                return classes.Unknown(payload, stored.notes, str(error))
+                return Unknown(payload, stored.notes, str(error))
         applying.has_placeholders = True
-        return classes.Unknown(payload, stored.notes)
+        return Unknown(payload, stored.notes)
 
     def _read(self, form: classes.Form, stored: Stored, schema: Schema | None) -> Any:
         for key, default in form.defaults.items():

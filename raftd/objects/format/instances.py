@@ -6,21 +6,13 @@ none, as below cluster version 4, is written as this member has it.
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from raftd.objects.format import carried, classes
 from raftd.objects.format.features import applying
+from raftd.objects.format.notes import EXACT, NAMES, VERSION
+from raftd.objects.format.placeholders import Unknown
 from raftd.objects.format.schemas import FLAG, RECORDS, Schema
-
-# Keys beside the tag of an instance, which earlier releases pass over.
-NAMES: Final = "$raftd.names"
-"""The flags of a combination, and a number for its other bits. The data is then not used."""
-VERSION: Final = "$raftd.version"
-"""The version of the hooks, unless it is 1."""
-CARRIED: Final = "$raftd.carried"
-"""In an argument: the JSON text of the fields that the caller's class lacks."""
-EXACT: Final = "$raftd.exact"
-"""The hooks that wrote it gave the same data again after reading it."""
 
 Text = Callable[[Any], str | None]
 """Returns the JSON text of a value; None if it cannot be stored."""
@@ -276,7 +268,7 @@ def _to_carry(
 
 def schema_of(value: Any) -> Schema | None:
     """Return the recorded schema of a value's class, also of one that this member cannot make."""
-    if type(value) is classes.Unknown:
+    if type(value) is Unknown:
         return applying.schemas.get(value._raftd_payload[0])
     form = classes.BY_TYPE.get(type(value))
     return None if form is None else applying.schemas.get(form.name)
@@ -286,7 +278,7 @@ def identity(value: Any, text: Text, parse: Parse) -> tuple[Schema, Stored] | No
     """Take a value apart as an entry would; None unless its class is recorded."""
     if (schema := schema_of(value)) is None:
         return None
-    if type(value) is classes.Unknown:
+    if type(value) is Unknown:
         return schema, Stored(value._raftd_payload[0], value._raftd_payload[1], value._raftd_notes)
     return schema, write(classes.BY_TYPE[type(value)], value, schema, text, parse)
 

@@ -24,7 +24,9 @@ from raftd.objects.format.codec import (
     without_defaults,
 )
 from raftd.objects.format.features import OUTSIDE, applying, lacking, using
-from raftd.objects.format.instances import NAMES, Stored
+from raftd.objects.format.instances import Stored
+from raftd.objects.format.notes import NAMES
+from raftd.objects.format.placeholders import Unknown
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import STAMP
 from raftd.state_machine.interface import CannotApply
@@ -102,7 +104,7 @@ def _recorded(item: Any, schema: Schema, stored: Stored) -> Any:
         notes = {NAMES: later} if later else {}
     elif schema.family == schemas.ENUM and (part := schema.parts.get(data)) and part.first:
         return _canonical(parse_text(part.first))
-    return classes.Unknown([name, data], notes)
+    return Unknown([name, data], notes)
 
 
 def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any]) -> Any:

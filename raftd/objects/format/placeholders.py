@@ -1,16 +1,102 @@
 """Keeps the values that this member cannot make from the program's methods and hooks.
 
 Python has uses of a value that call none of its methods, such as ``is`` and ``str.join``. So the
-member stops where a method would get a `classes.Unknown`, whatever it would do with it.
+member stops where a method would get an `Unknown`, whatever it would do with it.
 """
 
-from typing import Any
+from typing import Any, NoReturn
 
 from raftd.objects.format import carried, classes
-from raftd.objects.format.features import applying
+from raftd.objects.format.features import applying, lacking
+from raftd.objects.format.notes import NAMES, VERSION
 
 
-def find(value: Any) -> classes.Unknown | None:
+class Unknown:
+    """A stored value that this program cannot make: it lacks the class, or a member of an enum.
+
+    Older code keeps it, as it keeps attributes that it does not know. Its operators report the
+    missing code to readers, and to methods below cluster version 4.
+    """
+
+    __slots__ = ("_raftd_damage", "_raftd_notes", "_raftd_payload")
+    _raftd_payload: list[Any]
+    _raftd_notes: dict[str, Any]
+    _raftd_damage: str  # Set if no member can make it.
+
+    def __init__(self, payload: list[Any], notes: dict[str, Any], damage: str = "") -> None:
+        object.__setattr__(self, "_raftd_payload", payload)
+        object.__setattr__(self, "_raftd_notes", notes)
+        object.__setattr__(self, "_raftd_damage", damage)
+
+    def _lack(self, /, *_: object, **__: object) -> NoReturn:
+        if self._raftd_damage:
+            raise LookupError(self._raftd_damage)
+        name = self._raftd_payload[0]
+        if name in classes.BY_NAME:
+            shown = str(self._raftd_payload[1])[:200]
+            lacking(f"a version of the class {name} that can read {shown}")
+        lacking(f"the class {name}, declared with raftd.storable")
+
+    __getattr__ = __setattr__ = __bool__ = __format__ = __iter__ = __len__ = _lack
+    __getitem__ = __lt__ = __le__ = __gt__ = __ge__ = __int__ = __float__ = __index__ = _lack
+    __setitem__ = __delitem__ = __delattr__ = __call__ = __enter__ = __exit__ = __fspath__ = _lack
+    __neg__ = __pos__ = __abs__ = __invert__ = __round__ = __trunc__ = __next__ = _lack
+    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __matmul__ = __rmatmul__ = _lack
+    __truediv__ = __rtruediv__ = __floordiv__ = __rfloordiv__ = __mod__ = __rmod__ = _lack
+    __divmod__ = __rdivmod__ = __pow__ = __rpow__ = __lshift__ = __rlshift__ = __rshift__ = _lack
+    __rrshift__ = __or__ = __ror__ = __and__ = __rand__ = __xor__ = __rxor__ = _lack
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """Consulted by ``isinstance``, whose answer a method must not get wrong."""
+        return self._lack() if applying.version else Unknown
+
+    def __eq__(self, other: object) -> bool:
+        if type(other) is not Unknown:
+            return self._lack() if applying.version else False
+        schema = applying.schemas.get(self._raftd_payload[0])
+        if schema is not None and schema.hashing == "identity":
+            return self is other
+        return _meaning(self) == _meaning(other)
+
+    def __hash__(self) -> int:
+        return _hash(self._raftd_payload)
+
+    def __repr__(self) -> str:
+        if applying.version:
+            self._lack()
+        return f"<stored {self._raftd_payload[0]}, which this program cannot read>"
+
+    def __deepcopy__(self, memo: object) -> "Unknown":
+        return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Let an instance be pickled with the fields that it only carries."""
+        if applying.version and not applying.features.records_schemas:
+            self._lack()
+        return Unknown, (self._raftd_payload, self._raftd_notes, self._raftd_damage)
+
+
+def _meaning(value: Unknown) -> list[Any]:
+    """Return a value with its notes: two flags, or two versions of hooks, may have equal data."""
+    return [value._raftd_notes.get(NAMES), value._raftd_notes.get(VERSION), value._raftd_payload]
+
+
+def _hash(data: Any) -> int:
+    """Hash decoded data, so that loading a set does not compare each item with all others."""
+    if isinstance(form := classes.BY_TYPE.get(type(data)), classes.Record):
+        data = form.write(data)  # Its own hash might use a placeholder.
+    if issubclass(type(data), dict):
+        return hash(frozenset(zip(map(_hash, data), map(_hash, data.values()), strict=True)))
+    if type(data) in (list, tuple):
+        return hash(tuple(map(_hash, data)))
+    try:
+        return hash(data)
+    except TypeError:  # The hash of its class may leave out a field that has none.
+        return 0
+
+
+def find(value: Any) -> Unknown | None:
     """Return a placeholder in a decoded value, unless it is in a field that is only carried."""
     waiting = [value] if applying.has_placeholders else []
     seen: dict[int, Any] = {}
@@ -20,7 +106,7 @@ def find(value: Any) -> classes.Unknown | None:
         if id(part) in seen:
             continue
         seen[id(part)] = part
-        if type(part) is classes.Unknown:
+        if type(part) is Unknown:
             if not part._raftd_damage:  # All members have a placeholder for a damaged one.
                 inner = find(part._raftd_payload[1])  # It may be the cause.
                 return part if inner is None else inner

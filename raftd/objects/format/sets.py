@@ -8,7 +8,8 @@ from typing import Any
 
 from raftd.objects.format import classes, instances, standard_types
 from raftd.objects.format.features import applying
-from raftd.objects.format.instances import NAMES
+from raftd.objects.format.notes import NAMES, VERSION
+from raftd.objects.format.placeholders import Unknown
 
 
 def order_key(value: Any) -> tuple[Any, ...]:
@@ -18,7 +19,7 @@ def order_key(value: Any) -> tuple[Any, ...]:
         return 2, value
     if applying.schemas and (recorded := _recorded_key(value)):
         return recorded
-    if kind is classes.Unknown:
+    if kind is Unknown:
         name, data, *_ = value._raftd_payload
         return 7, name, order_key(data)
     if form := classes.BY_TYPE.get(kind):
@@ -48,7 +49,8 @@ def _recorded_key(value: Any) -> tuple[Any, ...]:
     schema = instances.schema_of(value)
     if schema is None or not (found := instances.identity(value, *schema.codec)):
         return ()
-    return 7, found[1].name, order_key(found[1].data), order_key(found[1].notes.get(NAMES))
+    name, data, notes = found[1]
+    return 7, name, order_key(data), order_key(notes.get(NAMES)), notes.get(VERSION, 1)
 
 
 def in_order(items: Iterable[Any]) -> list[Any]:

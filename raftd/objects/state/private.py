@@ -29,6 +29,7 @@ from typing import Any, Final, NoReturn
 from raftd.objects.format import classes, standard_types
 from raftd.objects.format.codec import Unstorable
 from raftd.objects.format.features import applying
+from raftd.objects.format.placeholders import Unknown
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
 from raftd.objects.state.state import State
@@ -81,7 +82,7 @@ def warn_if_guessed(where: str, kind: type) -> None:
 @lru_cache(1024)
 def _is_shared(kind: type) -> bool:
     """Return whether the instances of a class belong to the process, or never change."""
-    if issubclass(kind, (enum.Enum, ModuleType, classes.Unknown)):
+    if issubclass(kind, (enum.Enum, ModuleType, Unknown)):
         return True
     if kind in classes.BY_TYPE or dataclasses.is_dataclass(kind):
         return False
