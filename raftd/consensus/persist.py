@@ -89,6 +89,7 @@ class Replica:
                 done = max(0, self.applier.index + 1 - committed[0].index)
                 ready.committed_entries = committed[:done]
         if self.applier.due:
+            ready.must_sync = ready.must_sync or self.applier.wants_flush
             self.applier.save(self._batch)
             self.saves += 1
             self._write()

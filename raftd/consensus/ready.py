@@ -41,7 +41,8 @@ class Driver(Generic[AppliedT]):
         persist: Writes a Ready's snapshot, entries, hard state and applied changes as one atomic
             batch, not flushed, and returns what it applied. If it raises, the node must stop: a
             failed write may or may not be on disk, so nothing after it can be trusted.
-            It may replace ``committed_entries`` by their first ones, to get the others later.
+            It may replace ``committed_entries`` by their first ones, to get the others later,
+            and may set ``must_sync``.
     """
 
     def __init__(self, raw: RawNode[Any], persist: Callable[[Ready], Sequence[AppliedT]]) -> None:

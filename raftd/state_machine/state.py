@@ -128,6 +128,11 @@ class ReplicatedState:
         """Whether entries were applied since the last save."""
         return self.index != self.log_store.applied.index
 
+    @property
+    def wants_flush(self) -> bool:
+        """Whether a machine needs the next `save` to survive a power cut."""
+        return any(hosted.context.wants_save for hosted in self.hosted.values())
+
     def skip_positions(self, index: int) -> None:
         """Jump to ``index`` after a restore or a recovery. The caller must then save.
 
