@@ -16,6 +16,8 @@ from raftwire.proto import PARSE_ERRORS
 
 _KEY_BYTES_MAX: Final = 16 * 1024
 _DELETE_KEYS_MAX: Final = 10_000
+_ZERO_REVISION: Final = b"\x08\x00"
+"""Protobuf leaves this field out, but 0.1a wrote it for a delete in an empty store."""
 
 _parse: Final = parser(messages.Command)
 
@@ -47,7 +49,7 @@ class OldKv:
         methods[kind](getattr(parsed, kind), result)
         result.revision = self._state.revision
         encoded: bytes = result.SerializeToString()
-        return encoded
+        return _ZERO_REVISION + encoded if kind == "delete" and not result.revision else encoded
 
     def _put(self, command: Any, result: Any) -> None:
         before = self._records.get(_stored_key(command.key))

@@ -269,3 +269,17 @@ def test_a_machine_that_fails_at_an_old_entry_stops_the_member(old_source, tmp_p
         member.elect()
         with pytest.raises(ApplyError, match="not of that release"):
             member.commit([Entry(index=5, term=9, sync_log=True)])
+
+
+def test_commands_on_an_empty_store_have_the_digest_of_the_release(old_source, tmp_path):
+    log = OldLog()
+    for key in ("", "repeated", "repeated"):
+        log.kv(key, delete={"key": b"absent"})
+    log.kv(delete={"key": b"absent", "prev_kv": True})
+    log.kv(delete_range={"key": b"absent", "prefix": True})
+    log.kv(cas={"key": b"absent", "absent": True})
+    log.kv(cas={"key": b"absent", "present": True})
+    old = write_members(old_source, tmp_path, "kv", log, [("1", 1, 2, 1, log.last)])
+    with closing(Upgraded(tmp_path / "1")) as member:
+        member.commit_old(log, log.last)
+        assert member.applier.digest == old["digests"][log.last]
