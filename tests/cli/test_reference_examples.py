@@ -170,7 +170,7 @@ def test_the_commands_of_an_upgrade(terminal):
     (terminal.folder / "1.toml").write_text(hold)
     service = ONE_NODE.replace("--id 1", "--id 1 --config 1.toml")
     run(terminal, start.replace("systemctl start raftd@1", service), prepare)
-    assert "cluster version 2 of 4; held back" in run(terminal, "raftctl status")
+    assert "cluster version 3 of 4; held back" in run(terminal, "raftctl status")
     run(terminal, ": > 1.toml", "raftctl reload")
     wait_for("version 4", lambda: "cluster version 4\n" in run(terminal, "raftctl status"), 120)
     assert "all members agree" in run(terminal, *blocks("upgrade-0.1a.md", "The cluster"))

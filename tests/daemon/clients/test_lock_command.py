@@ -52,7 +52,8 @@ def started(folder, pid):
         yield [psutil.Process(int(each)) for each in pids.read_text().split()]
     finally:
         for process in running(everything):
-            process.kill()
+            with suppress(psutil.NoSuchProcess):
+                process.kill()
 
 
 def guard_of(holder):

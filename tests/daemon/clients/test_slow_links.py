@@ -68,7 +68,8 @@ def test_requests_of_the_asyncio_client_wait_behind_each_other(thin):
 def test_many_proposals_a_watch_and_a_backup(thin):
     with thin[1](Client) as client:
         items = [VALUE[:100_000]] * 7
-        assert not any(done.error for done in client.propose_many(items, state_machine="log"))
+        errors = [done.error for done in client.propose_many(items, state_machine="log")]
+        assert errors == [None] * len(items)
         revision = client.kv.put("watched", VALUE).revision
         change = next(client.kv.watch("watched", start_revision=revision, timeout=TIMEOUT))
         assert change.kv.value == VALUE
