@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.objects.changes import missing
 from tests.objects.changes.cluster import Cluster
 from tests.objects.test_row_limits import WITHOUT_CLASS, deploy
 
@@ -61,3 +62,62 @@ def test_their_hashes_differ_so_that_loading_is_not_quadratic(item):
     held = cluster.nodes[2].root.held
     cluster.nodes[2].program.enter()
     assert len(set(map(hash, held))) == 100
+
+
+JOB = """
+@raftd.storable
+@dataclasses.dataclass(frozen=True)
+class Job:
+    id: int
+"""
+NEWER = f"""{ALL}
+Status = raftd.storable(enum.StrEnum("Status", "NEW PAID"))
+Pair = raftd.storable(collections.namedtuple("Pair", "z a"))
+seen = "seen", int, dataclasses.field(compare=False)
+Owner = raftd.storable(dataclasses.make_dataclass("Owner", [seen], frozen=True))
+{JOB}    more: object = None
+"""
+
+
+def rolled_back(value):
+    cluster = Cluster(KNOWN + JOB)
+    deploy(cluster, NEWER, 3)
+    cluster.call(cluster.nodes[0], "run", f"self.held = {value}")
+    deploy(cluster, KNOWN + JOB, 1)
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("fields", "are_equal"),
+    [
+        ("None, Right.READ", False),
+        ("None, Item(1)", False),
+        ("None, Money(1)", False),
+        ("'new', Status.PAID", False),
+        ("'paid', Status.PAID", True),
+        ("('x', 'y'), Pair('x', 'y')", True),
+        ("Owner(1), Owner(2)", True),
+    ],
+)
+def test_a_method_compares_carried_fields_without_their_class(fields, are_equal):
+    cluster = rolled_back(f"[Job(1, each) for each in [{fields}]]")
+    cluster.call(cluster.nodes[0], "run", "a, b = self.held; self.held = [a == b, a in {b}]")
+    assert [node.root.held for node in cluster.running()] == [[are_equal] * 2] * 3
+
+
+def test_a_comparison_that_only_the_class_can_answer_stops_the_member():
+    cluster = rolled_back("[Job(1, 0), Job(1, Money(0))]")
+    cluster.call(cluster.nodes[0], "run", "self.held[0] == self.held[1]")
+    assert "needs the class Money" in cluster.nodes[2].failure
+
+
+@pytest.mark.parametrize("field", ["n", "Item(n)"])
+def test_carried_fields_count_in_the_hash_so_that_loading_is_not_quadratic(field):
+    node = rolled_back(f"{{Job(1, {field}) for n in range(100)}}").nodes[2]
+    node.program.enter()
+    assert len(set(map(hash, node.root.held))) == 100
+
+
+@pytest.mark.parametrize("seed", [0, 2, 22, 24, 25, 27, 35, 37, 39, 75])
+def test_generated_values_are_kept_and_moved_alike(seed):
+    missing.run(seed)

@@ -309,8 +309,13 @@ def _hashing(original: Any) -> Callable[[Any], int]:
     def hash_of(self: Any) -> int:
         # Apart from an instance without these fields, or a stored set would lose an item.
         own: int = original(self)
-        distinct = carried_by(self).distinct
-        return hash((own, *distinct)) if distinct else own
+        carried = carried_by(self)
+        for name in carried.distinct:
+            try:
+                own = hash((own, name, carried.values[name]))
+            except TypeError:  # The hash of its class may leave out a field that has none.
+                own = hash((own, name))
+        return own
 
     return hash_of
 

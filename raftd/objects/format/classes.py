@@ -321,9 +321,9 @@ class Record(Form):
                 default,
                 unvalidated=default and unvalidated,  # Not that of a `SecretStr`.
                 is_required=not is_optional if field is None else field.is_required(),
-                is_compared=self._is_compared(name),
+                is_compared=self.is_compared(name),
                 is_hashed=self._is_hashed(name),
-                is_ordered=self.is_ordered and self._is_compared(name),
+                is_ordered=self.is_ordered and self.is_compared(name),
                 is_copied=self._is_copied(name),
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.
@@ -340,7 +340,7 @@ class Record(Form):
         is_field = pydantic_fields.is_field(self.defaults.get(name))
         return is_field or pydantic_fields.takes_fields(self._factories.get(name))
 
-    def _is_compared(self, name: str) -> bool:
+    def is_compared(self, name: str) -> bool:
         return True
 
     def _is_hashed(self, name: str) -> bool:
@@ -436,7 +436,7 @@ class _Dataclass(Record):
         fields = [field.name for field in dataclasses.fields(self.kind) if field.compare]
         return {self.stored_name(name): getattr(value, name, None) for name in fields}
 
-    def _is_compared(self, name: str) -> bool:
+    def is_compared(self, name: str) -> bool:
         field = self.kind.__dataclass_fields__[self.own_name(name)]
         return bool(field.compare) or not self.kind.__dataclass_params__.eq
 

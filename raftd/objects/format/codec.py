@@ -590,6 +590,8 @@ class _Decoder:
     def _hashed(self, container: Callable[[Any], Any], items: Any) -> Any:
         """Fill a set or a dict. A hash is the program's code, and may work on other members."""
         try:
+            if applying.has_placeholders:
+                return placeholders.fill(container, items)
             return container(items)
         except classes.HOST_FAULTS:
             raise
@@ -639,7 +641,7 @@ class _Decoder:
             elif isinstance(error, instances.Damaged):
                 return Unknown(payload, stored.notes, str(error))
         applying.has_placeholders = True
-        return Unknown(payload, stored.notes)
+        return Unknown(payload, stored.notes, "", schema and placeholders.compared(*stored, schema))
 
     def _read(self, form: classes.Form, stored: Stored, schema: Schema | None) -> Any:
         for key, default in form.defaults.items():

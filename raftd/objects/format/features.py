@@ -76,6 +76,9 @@ class _Applying(threading.local):
     has_placeholders = False
     """This thread has once decoded a value that it could not make; until then none is searched."""
 
+    fills_container = False
+    """It is putting decoded items into their set or dict; see `placeholders.fill`."""
+
     lacking = ""
     """The code that the running method has missed; it is kept in case the method catches errors."""
 

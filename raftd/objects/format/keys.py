@@ -90,6 +90,8 @@ def _canonical(item: Any) -> Any:
 
 def _recorded(item: Any, schema: Schema, stored: Stored) -> Any:
     name, data, notes = stored
+    if not schema.hashing:  # Its placeholder has one.
+        raise TypeError(f"unhashable type: {name!r}")
     if schema.family in schemas.RECORDS:
         return _recorded_fields(item, schema, name, data)
     if schema.family == schemas.HOOKS and any(part.type for part in schema.parts.values()):
@@ -120,6 +122,10 @@ def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any])
         for field, value in form.compared(item).items():
             if field not in parts and (field in data or field not in form.name_set):
                 fields[field] = _field_key(value)
+    elif schema.family != schemas.DATACLASS or schema.hashing == "identity":
+        # The class of this placeholder also compares its extras or attributes.
+        for field in data.keys() - parts.keys() - {classes.FIELDS_SET}:
+            fields[field] = _field_key(data[field])
     fields = dict(sorted(fields.items()))
     if is_tuple:  # It equals a plain tuple of its first fields.
         values = [_canonical(data[field]) for field, part in parts.items() if not part.is_added]

@@ -4,9 +4,11 @@ Python has uses of a value that call none of its methods, such as ``is`` and ``s
 member stops where a method would get an `Unknown`, whatever it would do with it.
 """
 
+import json
+from collections.abc import Callable
 from typing import Any, NoReturn
 
-from raftd.objects.format import carried, classes
+from raftd.objects.format import carried, classes, schemas
 from raftd.objects.format.features import applying, lacking
 from raftd.objects.format.notes import NAMES, VERSION
 
@@ -18,12 +20,16 @@ class Unknown:
     missing code to readers, and to methods below cluster version 4.
     """
 
-    __slots__ = ("_raftd_damage", "_raftd_notes", "_raftd_payload")
+    __slots__ = ("_raftd_damage", "_raftd_equal", "_raftd_notes", "_raftd_payload")
     _raftd_payload: list[Any]
     _raftd_notes: dict[str, Any]
     _raftd_damage: str  # Set if no member can make it.
+    _raftd_equal: Any  # The result of `compared`; None without a schema.
 
-    def __init__(self, payload: list[Any], notes: dict[str, Any], damage: str = "") -> None:
+    def __init__(
+        self, payload: list[Any], notes: dict[str, Any], damage: str = "", equal: Any = None
+    ) -> None:
+        object.__setattr__(self, "_raftd_equal", equal)
         object.__setattr__(self, "_raftd_payload", payload)
         object.__setattr__(self, "_raftd_notes", notes)
         object.__setattr__(self, "_raftd_damage", damage)
@@ -49,18 +55,22 @@ class Unknown:
     @property  # type: ignore[misc]
     def __class__(self) -> type:
         """Consulted by ``isinstance``, whose answer a method must not get wrong."""
-        return self._lack() if applying.version else Unknown
+        return self._lack() if _is_used_by_method(self) else Unknown
 
     def __eq__(self, other: object) -> bool:
+        in_method = _is_used_by_method(self)  # It compares carried fields.
+        equal = self._raftd_equal if in_method else None
         if type(other) is not Unknown:
-            return self._lack() if applying.version else False
+            if equal is not None and (other is None or type(equal) is not list):
+                return bool(equal == other)
+            return self._lack() if in_method else False
         schema = applying.schemas.get(self._raftd_payload[0])
         if schema is not None and schema.hashing == "identity":
             return self is other
-        return _meaning(self) == _meaning(other)
+        return _meaning(self) == _meaning(other) if equal is None else equal == other._raftd_equal
 
     def __hash__(self) -> int:
-        return _hash(self._raftd_payload)
+        return _hash(self._raftd_payload if self._raftd_equal is None else self._raftd_equal)
 
     def __repr__(self) -> str:
         if applying.version:
@@ -74,7 +84,17 @@ class Unknown:
         """Let an instance be pickled with the fields that it only carries."""
         if applying.version and not applying.features.records_schemas:
             self._lack()
-        return Unknown, (self._raftd_payload, self._raftd_notes, self._raftd_damage)
+        return Unknown, (
+            self._raftd_payload,
+            self._raftd_notes,
+            self._raftd_damage,
+            self._raftd_equal,
+        )
+
+
+def _is_used_by_method(value: Unknown) -> bool:
+    """Filling a stored set is no use; but only some members would note that for a damaged value."""
+    return bool(applying.version and (value._raftd_damage or not applying.fills_container))
 
 
 def _meaning(value: Unknown) -> list[Any]:
@@ -82,14 +102,50 @@ def _meaning(value: Unknown) -> list[Any]:
     return [value._raftd_notes.get(NAMES), value._raftd_notes.get(VERSION), value._raftd_payload]
 
 
+def compared(name: str, data: Any, notes: dict[str, Any], schema: schemas.Schema) -> Any:
+    """Return the number, string or tuple that a stored value equals, or else a list of its data."""
+    parts = schema.parts
+    if schema.family == schemas.FLAG and any(part.is_fixed for part in parts.values()):
+        return data
+    if (
+        schema.family == schemas.ENUM
+        and type(data) is str
+        and (part := parts.get(data))
+        and part.first
+    ):
+        return json.loads(part.first)
+    if schema.family in schemas.RECORDS and type(data) is dict:
+        if schema.family == schemas.TUPLE:
+            return tuple(map(data.get, {**parts, **data}))
+        ignored = {classes.FIELDS_SET, *(key for key in parts if not parts[key].is_compared)}
+        data = {key: item for key, item in data.items() if key not in ignored}
+    return [name, data, notes.get(NAMES), notes.get(VERSION)]
+
+
+def fill(container: Callable[[Any], Any], items: Any) -> Any:
+    """Make a stored set or dict, whose placeholders need no class to stay apart."""
+    outer, applying.fills_container = applying.fills_container, True
+    try:
+        return container(items)
+    finally:
+        applying.fills_container = outer
+
+
+class _Hash(int):
+    """Stands for a value in the hash of a tuple; a plain int would be reduced."""
+
+    __hash__ = int.__int__
+
+
 def _hash(data: Any) -> int:
     """Hash decoded data, so that loading a set does not compare each item with all others."""
     if isinstance(form := classes.BY_TYPE.get(type(data)), classes.Record):
-        data = form.write(data)  # Its own hash might use a placeholder.
+        fields = form.write(data)  # Its own hash might use a placeholder.
+        data = [fields.get(name) for name in form.names if form.is_compared(name)]
     if issubclass(type(data), dict):
         return hash(frozenset(zip(map(_hash, data), map(_hash, data.values()), strict=True)))
     if type(data) in (list, tuple):
-        return hash(tuple(map(_hash, data)))
+        return hash(tuple(_Hash(_hash(item)) for item in data))
     try:
         return hash(data)
     except TypeError:  # The hash of its class may leave out a field that has none.
