@@ -79,9 +79,9 @@ Owner = raftd.storable(dataclasses.make_dataclass("Owner", [seen], frozen=True))
 """
 
 
-def rolled_back(value):
+def rolled_back(value, default="None"):
     cluster = Cluster(KNOWN + JOB)
-    deploy(cluster, NEWER, 3)
+    deploy(cluster, NEWER.replace("more: object = None", f"more: object = {default}"), 3)
     cluster.call(cluster.nodes[0], "run", f"self.held = {value}")
     deploy(cluster, KNOWN + JOB, 1)
     return cluster
@@ -103,6 +103,52 @@ def test_a_method_compares_carried_fields_without_their_class(fields, are_equal)
     cluster = rolled_back(f"[Job(1, each) for each in [{fields}]]")
     cluster.call(cluster.nodes[0], "run", "a, b = self.held; self.held = [a == b, a in {b}]")
     assert [node.root.held for node in cluster.running()] == [[are_equal] * 2] * 3
+
+
+@pytest.mark.parametrize(
+    ("default", "field", "are_equal"),
+    [
+        ("1", "1.0", True),
+        ("Decimal(0)", "Decimal('0.00')", True),
+        ("Status.NEW", "'new'", True),
+        ("(Owner(1),)", "(Owner(2),)", True),
+        ("Money(0)", "Money(0)", True),
+        ("dataclasses.field(default_factory=lambda: [1], hash=False)", "[1.0]", True),
+        ("dataclasses.field(default_factory=list, hash=False)", "[1]", False),
+        ("-1", "-2", False),  # They have one hash.
+        ("Item(-1)", "Item(-2)", False),
+    ],
+)
+def test_a_key_is_found_if_its_carried_field_equals_the_default(default, field, are_equal):
+    cluster = rolled_back(f"collections.Counter([Job(1, {field})])", default)
+    cluster.call(cluster.nodes[0], "run", "self.held[Job(1)] += 100")
+    counts = [sorted(node.root.held.values()) for node in cluster.running()]
+    assert counts == [[101] if are_equal else [1, 100]] * 3
+
+
+def test_the_comparison_with_the_default_stops_no_member():
+    default = "dataclasses.field(default_factory=lambda: [0], hash=False)"
+    cluster = rolled_back("{Job(1), Job(1, [Money(0)])}", default)
+    cluster.call(cluster.nodes[0], "run", "self.held = len(self.held)")
+    assert [node.root.held for node in cluster.running()] == [2] * 3
+
+
+def test_a_method_may_rebuild_a_value_with_a_carried_default_that_has_hooks():
+    cluster = rolled_back("Job(1)", "Money(0)")
+    cluster.call(cluster.nodes[0], "run", "self.held = [Job(dataclasses.astuple(self.held)[0])]")
+    assert [len(node.root.held) for node in cluster.running()] == [1] * 3
+
+
+@pytest.mark.parametrize("compare", [True, False])
+def test_a_removed_field_is_compared_as_it_was_last_declared(compare):
+    without = KNOWN + JOB.replace("(frozen=True)", "")
+    field = "    seen: int = dataclasses.field(default=0, compare={})"
+    cluster = Cluster(without + field.format(not compare))
+    deploy(cluster, without + field.format(compare), 3)
+    cluster.call(cluster.nodes[0], "run", "self.held = Job(1, 5)")
+    deploy(cluster, without, 1)
+    cluster.call(cluster.nodes[0], "run", "self.held = self.held != Job(1)")
+    assert [node.root.held for node in cluster.running()] == [compare] * 3
 
 
 def test_a_comparison_that_only_the_class_can_answer_stops_the_member():

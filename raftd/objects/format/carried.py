@@ -195,7 +195,7 @@ def _initializing(original: Any) -> Callable[..., None]:
 
 
 def _count_listing(instance: Any, step: int) -> None:
-    if applying.version:
+    if applying.version and applying.transaction is not None:
         listed, name = applying.transaction.listed, classes.BY_TYPE[type(instance)].name
         for field in carried_by(instance).unusual:
             listed[name, field] = listed.get((name, field), 0) + step
@@ -310,14 +310,36 @@ def _hashing(original: Any) -> Callable[[Any], int]:
         # Apart from an instance without these fields, or a stored set would lose an item.
         own: int = original(self)
         carried = carried_by(self)
-        for name in carried.distinct:
-            try:
-                own = hash((own, name, carried.values[name]))
-            except TypeError:  # The hash of its class may leave out a field that has none.
-                own = hash((own, name))
+        for name, (_, default) in carried.distinct.items():
+            value = carried.values[name]
+            code = _hash_of_field(value)
+            # It may equal the default although it is stored otherwise, as 0.00 and 0 are.
+            if code != _hash_of_field(default) or not _are_equal_in_method(value, default):
+                own = hash((own, name, code))
         return own
 
     return hash_of
+
+
+def _hash_of_field(value: Any) -> int | None:
+    try:
+        return hash(value)
+    except TypeError:  # The hash of its class may leave out a field that has none.
+        return None
+
+
+def _are_equal_in_method(one: Any, other: Any) -> bool:
+    """Compare as a method would, since a hash is the same everywhere; False if that fails."""
+    outer = applying.version, applying.fills_container, applying.lacking
+    applying.version, applying.fills_container = applying.version or 1, False
+    try:
+        return bool(_unlisted(operator.eq, one, other))
+    except classes.HOST_FAULTS:
+        raise
+    except Exception:
+        return False
+    finally:
+        applying.version, applying.fills_container, applying.lacking = outer
 
 
 def _ordering(original: Any) -> Callable[[Any, Any], Any]:

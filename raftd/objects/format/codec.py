@@ -459,6 +459,8 @@ class _Encoder:
             data = self._dict(data) if has_fields else self.convert(data)
             payload = [name, data, *map(_defaults_part, defaults)]
             tagged = {TAG: ["class", payload], **value._raftd_notes}
+            if not self._tries:
+                tagged.pop(EXACT, None)  # An instance would not get it either.
         else:
             tagged = self._instance(classes.BY_TYPE[type(value)], value)
         self._exact, self._string_keys = outer

@@ -175,6 +175,9 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
         return part
     if len({_default_in(each) for each in found}) == 1:
         part = part._replace(**dict(zip(_DEFAULT, _default_in(found[0]), strict=True)))
+    # With a hash, stored keys rely on it.
+    if len({each.is_compared for each in found}) == 1 and not members[0].hashing:
+        part = part._replace(is_compared=found[0].is_compared)
     return part._replace(is_retired=not found)
 
 

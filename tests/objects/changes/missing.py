@@ -3,6 +3,7 @@
 The oracle: it starts, applies each call, and has the rows and the digest of the other members.
 """
 
+import copy
 import random
 from contextlib import suppress
 from importlib.util import find_spec
@@ -87,6 +88,7 @@ class Run:
     def __init__(self, seed):
         self._chance = chance = random.Random(f"missing {seed}")
         self._classes = [_Class(f"C{n}", chance) for n in range(chance.randint(2, 4))]
+        self._alike = self._default_and_siblings(seed)
         self._release, self._stored, self._items = 0, [], []
         self._cluster = Cluster(self._source())
         self._caller, _, self._lacking = self._cluster.nodes
@@ -101,6 +103,7 @@ class Run:
         self._fill()
         carried = ", ".join(["None", *self._siblings(4, 0, True)])
         self._call("run", f"self.carriers = [Carrier(b=each) for each in [{carried}]]")
+        self._call("run", f"self.alike = [Carrier(b=each) for each in [{', '.join(self._alike)}]]")
         self._restart(self._lacking.checkpoint())
         moves = [self._keep, self._take, self._take, self._replay, self._snapshot, self._compare]
         for _ in range(STEPS):
@@ -113,10 +116,19 @@ class Run:
     def _source(self, missing=(), older=()):
         present = [each for each in self._classes if each not in missing]
         sources = [each.source(0 if each in older else self._release) for each in present]
-        field = "b: object = None" if self._release and not missing else ""
+        field = f"b: object = {self._alike[0]}" if self._release and not missing else ""
         return "\n".join([kinds.HEAD, *sources, _ROOT.format(field=field)])
 
     # --- values, as expressions -----------------------------------------------------------------
+
+    def _default_and_siblings(self, seed):
+        """Return the default of the carried field, and values that may equal it."""
+        other = copy.copy(self)
+        other._chance, other._release = random.Random(f"default {seed}"), 1
+        other._classes = [each for each in self._classes if "identity" not in each.kind]
+        if other._chance.random() < 0.7:
+            return other._siblings(4, 0, True)
+        return other._chance.sample(["None", "1", "1.0", "Decimal('1.00')", "-1", "-2"], 4)
 
     def _value(self, depth, is_key):
         chance = self._chance
@@ -189,6 +201,7 @@ class Run:
     def _compare(self):
         answers = "list(map(self.carriers.count, self.carriers)), len(set(self.carriers))"
         self._call("run", f"self.held = [{answers}]")
+        self._call("run", "self.held = [Carrier() in {each} for each in self.alike]")
 
     def _take(self):
         calls = [["queue.get"], ["queue._take"], ["set._pop_last"], ["dict.pop", self._key()]]
