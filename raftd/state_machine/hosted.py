@@ -161,9 +161,12 @@ class HostedMachine:
 
     def _encode(self, refusal: CommandRefused) -> bytes:
         text = str(refusal).encode(errors="backslashreplace")
+        # A subclass may have its own attribute of this name, whose text could differ by member.
+        given: object = refusal.reason
+        reason = given if isinstance(given, str) else ""
         # Results are part of the digest, and version 1 has no reason codes.
-        if refusal.reason and self.context.settings.cluster_version >= REASON_CODES_VERSION:
-            return _MARK + refusal.reason.encode(errors="backslashreplace") + _MARK + text
+        if reason and self.context.settings.cluster_version >= REASON_CODES_VERSION:
+            return _MARK + reason.encode(errors="backslashreplace") + _MARK + text
         return text
 
 

@@ -107,6 +107,16 @@ def test_reason_codes_begin_with_version_2():
     assert read_refusal(result) == ("not now", "busy")
 
 
+@pytest.mark.parametrize("reason", [404, b"busy", KeyError("a")])
+def test_a_reason_that_is_not_text_is_left_out(reason):
+    class Refusing(Notes):
+        def apply(self, context, command):
+            raise CommandRefused("not now", reason=reason)
+
+    applied = Node(Refusing()).apply(raise_to(), plain(b"a"))
+    assert (applied.outcome, applied.result) == (ApplyOutcome.REFUSED, b"not now")
+
+
 def test_the_raise_is_refused_if_it_does_not_name_every_member():
     node = Node(Notes())
     assert node.apply(raise_to(members=[1])).outcome is ApplyOutcome.REFUSED
