@@ -171,8 +171,10 @@ class HostedMachine:
 
 
 def _deeply(step: Step, context: ApplyContext, command: bytes) -> bytes:
-    counted = context.settings.cluster_version >= COUNTED_FRAMES_VERSION
-    return run_deep(partial(step, context, command), counted=counted)
+    if context.settings.cluster_version >= COUNTED_FRAMES_VERSION:
+        return run_deep(partial(step, context, command))
+    # The lambda takes a frame, as in 0.3.0, so the stack ends at the same depth.
+    return run_deep(lambda: step(context, command), counted=False)
 
 
 def _finish_of(machine: StateMachine) -> Callable[[ApplyContext], None] | None:

@@ -6,6 +6,7 @@ Each test has its own process, because the faults abort it.
 import json
 import subprocess
 import sys
+import traceback
 from pathlib import Path
 from shutil import which
 
@@ -166,3 +167,30 @@ def test_recursion_through_a_built_in_function_has_all_frames_from_version_4_on(
                 with pytest.raises(raftd.AdminError, match="RecursionError"):
                     call(length)
         assert call(3) == 3
+
+
+def frames_used():
+    """Force a second attempt; return its frames up to the caller's, which count for the limit."""
+    files = [frame.f_code.co_filename for frame, _ in traceback.walk_stack(sys._getframe(1))]
+    if stack.__file__ not in files:
+        raise RecursionError
+    return files.index(stack.__file__)
+
+
+class Gauge(raftd.Replicated):
+    @raftd.replicated
+    def measure(self):
+        return frames_used()
+
+
+class GaugeMachine(Planner):
+    def apply(self, context, command):
+        return b"%d" % frames_used()
+
+
+@pytest.mark.parametrize(("version", "in_batch", "alone"), [(1, 8, 8), (3, 7, 10)])
+def test_below_version_4_a_command_has_as_many_frames_as_in_0_3_0(start, version, in_batch, alone):
+    gauge = start(Gauge, 1, max_cluster_version=version)[1]
+    node = start(GaugeMachine, 1, max_cluster_version=version).node(1)
+    keyed = gauge.measure.options(idempotency_key="a")
+    assert (gauge.measure(), keyed(), node.propose(b"")) == (in_batch, alone, b"3")

@@ -42,7 +42,7 @@ from raftd.objects.format.calls import (
 from raftd.objects.format.codec import Unreadable, without_defaults
 from raftd.objects.format.features import applying, using, using_schemas
 from raftd.objects.state.publish import commit, show
-from raftd.objects.state.runner import run_call
+from raftd.objects.state.runner import run_call, run_once
 from raftd.objects.state.shapes import SHAPES, is_record
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import Drafts, ObjectTransaction
@@ -218,7 +218,11 @@ class Executor:
         """
         revision = max(context.index, self._revision + 1)
         try:
-            value, transaction = run_call(self._state, revision, call, again)
+            if applying.features.reads_lazily:
+                value, transaction = run_call(self._state, revision, call, again)
+            else:  # No more frames than in 0.3.0, so the stack ends at the same depth.
+                transaction = ObjectTransaction(self._state, revision)
+                value = run_once(transaction, call)
         except (RecursionError, ImportError, CannotApply):
             raise
         except BaseException as error:

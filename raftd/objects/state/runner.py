@@ -136,7 +136,7 @@ def run_call(
     """
     transaction = ObjectTransaction(state, revision)
     try:
-        result = _run(transaction, command)
+        result = run_once(transaction, command)
     except NeedsLists:
         _end_loans(transaction)
     except Exception as error:
@@ -147,7 +147,7 @@ def run_call(
             return result, transaction
     transaction = ObjectTransaction(state, revision)
     with using(replace(applying.features, reads_lazily=False)):
-        return _run(transaction, again()), transaction
+        return run_once(transaction, again()), transaction
 
 
 def _end_loans(transaction: ObjectTransaction, error: Exception | None = None) -> bool:
@@ -156,7 +156,8 @@ def _end_loans(transaction: ObjectTransaction, error: Exception | None = None) -
     return False not in [loan.end(error) for loan in loans]
 
 
-def _run(transaction: ObjectTransaction, command: Command) -> bytes:
+def run_once(transaction: ObjectTransaction, command: Command) -> bytes:
+    """Run a call; return its encoded result. With `Features.reads_lazily`, use `run_call`."""
     path, method = find_method(transaction.state, command)
     outer, applying.version = applying.version, command.version
     outer_transaction, applying.transaction = applying.transaction, transaction
