@@ -127,9 +127,10 @@ class HostedMachine:
         context = self.context
         context.begin()
         try:
-            return _APPLIED, step(context, command)
-        except CommandRefused as refusal:
-            outcome = ApplyOutcome.REFUSED, self._encode(refusal)
+            try:
+                return _APPLIED, step(context, command)
+            except CommandRefused as refusal:  # Its `__str__` is the machine's code, and may fail.
+                outcome = ApplyOutcome.REFUSED, self._encode(refusal)
             if not context.undo():
                 return outcome
         except CannotApply as error:

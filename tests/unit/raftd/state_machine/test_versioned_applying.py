@@ -117,6 +117,20 @@ def test_a_reason_that_is_not_text_is_left_out(reason):
     assert (applied.outcome, applied.result) == (ApplyOutcome.REFUSED, b"not now")
 
 
+def test_a_refusal_whose_text_fails_is_a_failure_of_the_machine():
+    class Missing(CommandRefused):
+        def __str__(self):
+            return self.args[0]
+
+    class Refusing(Notes):
+        def apply(self, context, command):
+            raise Missing(404)
+
+    applied = Node(Refusing()).apply(raise_to(), plain(b"a"))
+    assert applied.outcome is ApplyOutcome.REFUSED
+    assert b"failed at this command (TypeError)" in applied.result
+
+
 def test_the_raise_is_refused_if_it_does_not_name_every_member():
     node = Node(Notes())
     assert node.apply(raise_to(members=[1])).outcome is ApplyOutcome.REFUSED
