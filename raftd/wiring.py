@@ -157,7 +157,11 @@ class Wiring(ABC):
 
     def frees_space(self, command: bytes, machine: str) -> bool:
         """Return whether a command only removes data: it is accepted while the disk is full."""
-        return self.applier.named(machine).machine.frees_space(command)
+        hosted = self.applier.named(machine)
+        try:
+            return hosted.machine.frees_space(command)
+        except Exception:
+            return False  # A malformed command must not stop the leader.
 
     def configuration_changed(self, state: ConfState) -> None:
         """A new configuration has been applied."""

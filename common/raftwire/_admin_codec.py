@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftwire.encoding import encodable
 from raftwire.errors import AdminError, Code, MessageError, Outcome
 from raftwire.proto import PARSE_ERRORS, REQUEST_PARSE_ERRORS, admin_pb2 as pb
 from raftwire.proto.admin_pb2 import Request, Response
@@ -59,12 +60,12 @@ def error_to_message(error: AdminError) -> pb.Error:
     """Convert an AdminError to its protobuf message."""
     return pb.Error(
         code=error.code,
-        message=error.message,
-        hint=error.hint,
+        message=encodable(error.message),
+        hint=encodable(error.hint),
         outcome=error.outcome.name,
         retryable=error.retryable,
         retry_after_ms=error.retry_after_ms,
-        details=error.details,
+        details={name: encodable(text) for name, text in error.details.items()},
     )
 
 

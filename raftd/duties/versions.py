@@ -19,6 +19,7 @@ from raftd.state_machine.interface import CannotApply
 from raftd.state_machine.registry import BUILT_IN
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX, NAMED_MACHINES_VERSION
 from raftd.version import __version__
+from raftwire.encoding import encodable
 from raftwire.errors import AdminError, Code, in_lines
 from raftwire.limits import KIB, MEMBERS_MAX, PEER_FRAME_BYTES_MAX
 from raftwire.peer import ControlCommand
@@ -282,6 +283,7 @@ class Versions:
             return AdminError(Code.UNSUPPORTED, text, hint="try again", retryable=True)
         if not lacking:
             return self.refusal(version, "this command")
+        lacking = {k: encodable(str(what)) for k, what in lacking.items()}
         if getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command):
             now = self._node.loop.time()
             self._lacked |= {k: (what[:_TEXT_MAX], known[k], now) for k, what in lacking.items()}

@@ -108,14 +108,15 @@ class Answers:
             return response.SerializeToString() + self._header()
         reply = response.query
         try:
-            reply.result = self._applier.named(query.machine).query(query.data)
-        except CommandRefused as error:
-            return self.error(request_id, refused_query(error))
+            try:
+                reply.result = self._applier.named(query.machine).query(query.data)
+            except CommandRefused as error:  # Its `__str__` is the machine's code, and may fail.
+                return self.error(request_id, refused_query(error))
         except (StoreError, InvariantViolation):
             raise  # The data is damaged: the node must stop.
         except Exception as error:
             # A bug in the state machine fails only this query.
-            words = f"the state machine failed at this query: {type(error).__name__}: {error}"
+            words = f"the state machine failed at this query: {name_and_text(error)}"
             if words != self._machine_failure:
                 self._machine_failure = words
                 self._log.error("the state machine failed at a query", exc_info=error)
@@ -125,6 +126,14 @@ class Answers:
         if stale_ms:
             reply.stale_ms = stale_ms
         return response.SerializeToString() + self._header()
+
+
+def name_and_text(error: Exception) -> str:
+    """Describe an exception, even one of the user's whose ``__str__`` fails."""
+    try:
+        return f"{type(error).__name__}: {error}"
+    except Exception:
+        return type(error).__name__
 
 
 def under_code(code: Code, error: AdminError) -> AdminError:

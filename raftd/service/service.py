@@ -25,7 +25,7 @@ from raftd.consensus.pending import (
 from raftd.member import Member
 from raftd.membership.change import error_of
 from raftd.service.access import rule_of
-from raftd.service.answers import Answers
+from raftd.service.answers import Answers, name_and_text
 from raftd.service.audit import FOLLOWED, AuditLog
 from raftd.service.availability import Availability
 from raftd.service.budget import Rounds
@@ -123,7 +123,10 @@ class Service(Relaying):
             return ""
         if type(hosted.machine) is KvMachine:  # A program's own machine may have its name.
             return recorded_at(propose.data, self.member.versions.current)
-        return hosted.machine.recorded(propose.data)
+        try:
+            return hosted.machine.recorded(propose.data)
+        except Exception:
+            return "propose"  # It may still be applied, so it must not escape the audit log.
 
     def _take(self, caller: Caller, request: Request, body: str | None) -> None:
         if (name := request.state_machine) not in self._machines and not self._hosts(name):
@@ -238,7 +241,7 @@ class Service(Relaying):
     def internal_error(self, error: Exception) -> AdminError:
         """`contain` an unexpected error, and return the error for the client."""
         self.contain(error)
-        return AdminError(Code.INTERNAL, f"the request failed: {type(error).__name__}: {error}")
+        return AdminError(Code.INTERNAL, f"the request failed: {name_and_text(error)}")
 
     def contain(self, error: Exception) -> None:
         """Report an unexpected error of one request, which ends no other.

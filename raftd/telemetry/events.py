@@ -10,6 +10,8 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
+from raftwire.encoding import encodable
+
 EVENTS_KEPT: Final = 500
 
 _BY_KIND: Final = {
@@ -196,4 +198,4 @@ class EventLog:
 
 def _truncated(value: Any) -> str:
     # Truncate long values such as tracebacks; the log has them in full.
-    return (value if isinstance(value, str) else str(value))[:500]
+    return encodable(value if isinstance(value, str) else str(value))[:500]

@@ -172,3 +172,9 @@ def test_each_has_a_kind_and_a_meaning(name: str) -> None:
         "client",
     }
     assert meaning.endswith(".")
+
+
+def test_a_lone_surrogate_is_escaped_so_that_the_events_can_be_sent() -> None:
+    events = EventLog(lambda: 0)
+    events.take("admin request", "info", {"verb": "\ud83d"})
+    assert events.after(0)[0].fields == {"verb": r"\ud83d"}
