@@ -476,7 +476,7 @@ class _Encoder:
             if schema is not None:
                 return {TAG: ["class", [name, fields]]}
             return self._unrecorded(form, fields, carried.carried_by(value))
-        if VERSION in notes and not applying.features.records_schemas:
+        if VERSION in notes and not (applying.features.records_schemas or applying.compares_hooks):
             raise Unstorable(
                 f"{self._where} holds a {name} that only version {notes[VERSION]} of its hooks can"
                 " store, which needs cluster version 4"

@@ -79,6 +79,9 @@ class _Applying(threading.local):
     fills_container = False
     """It is putting decoded items into their set or dict; see `placeholders.fill`."""
 
+    compares_hooks = False
+    """It is choosing a version of hooks. Doing so for inner values too would cost exponentially."""
+
     lacking = ""
     """The code that the running method has missed; it is kept in case the method catches errors."""
 

@@ -58,7 +58,7 @@ def write(
 ) -> Stored:
     """Take an instance apart."""
     if isinstance(form, classes.Hooks):
-        version = _lowest_version(form, value, text)
+        version = _lowest_version(form, value, text, parse)
         return Stored(
             form.name, form.write(value, version), {VERSION: version} if version > 1 else {}
         )
@@ -74,21 +74,26 @@ def write(
     return Stored(form.name, data, {})
 
 
-def _lowest_version(form: classes.Hooks, value: Any, text: Text) -> int:
+def _lowest_version(form: classes.Hooks, value: Any, text: Text, parse: Parse) -> int:
     """Return the first version that loses nothing, so that members without the later ones agree."""
     newest = len(form.versions)
-    if newest == 1:
-        return 1
-    whole = text(form.write(value, newest))
-    for version in range(1, newest):
-        try:
-            if text(form.write(form.read(form.write(value, version), version), newest)) == whole:
-                return version
-        except classes.HOST_FAULTS:
-            raise
-        except Exception:  # noqa: S112 (These hooks cannot express it.)
-            continue
-    return newest
+    if newest == 1 or applying.compares_hooks:
+        return newest
+    applying.compares_hooks = True
+    try:
+        whole = text(form.write(value, newest))
+        for version in range(1, newest):
+            try:
+                stored = text(form.write(value, version))
+                if stored and text(form.write(form.read(parse(stored), version), newest)) == whole:
+                    return version
+            except classes.HOST_FAULTS:
+                raise
+            except Exception:  # noqa: S112 (These hooks cannot express it.)
+                continue
+        return newest
+    finally:
+        applying.compares_hooks = False
 
 
 def _recorded_fields(
