@@ -47,7 +47,7 @@ def require_parts(needs: frozenset[Need]) -> None:
         form, schema = classes.BY_NAME.get(name), applying.schemas.get(name)
         if form is None or schema is None or schema.family in schemas.RECORDS:
             continue
-        if part in schema.parts and part not in form.name_set:
+        if (part in schema.parts or part in schema.aliases) and part not in form.name_set:
             raise CannotApply(f"an argument needs {name}.{part}, which this program lacks")
     for _, name, _, key in sorted(need for need in needs if len(need) == 4):
         if name in classes.BY_NAME and key in classes.BY_NAME[name].name_set:
@@ -93,6 +93,9 @@ class _Admission:
                     yield self._default_in_new_value(name, key, default)
                 if key not in own[name].parts and not part.is_retired:
                     yield self._missing_part(name, schema, key)
+            # A row from before the schema may have a name that had become an alias by then.
+            for alias in sorted(schema.aliases - own[name].aliases - own[name].parts.keys()):
+                yield self._missing_part(name, schema, alias)
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield self._changed_hooks(form)
             for key, part in own[name].parts.items() if schema.hashing else ():
@@ -196,7 +199,7 @@ class _Admission:
         return ""
 
     def _missing_part(self, name: str, schema: Schema, key: str) -> str:
-        part = schema.parts[key]
+        part = schema.parts.get(key, schemas.Part())
         if schema.family == schemas.OBJECT:
             return ""
         if schema.family not in schemas.RECORDS:

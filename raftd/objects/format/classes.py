@@ -154,8 +154,16 @@ class Enum(Form):
     def parts(self, text: _Text) -> dict[str, Part]:
         members = {self.write(each): each for each in self._members.values()}
         if not issubclass(self.kind, (int, float, str)):
-            return dict.fromkeys(members, Part())
-        return {name: Part(text(each.value), is_fixed=True) for name, each in members.items()}
+            return _with_aliases(self, dict.fromkeys(members, Part()))
+        parts = {name: Part(text(each.value), is_fixed=True) for name, each in members.items()}
+        return _with_aliases(self, parts)
+
+
+def _with_aliases(form: Form, parts: dict[str, Part]) -> dict[str, Part]:
+    for alias in sorted(form.name_set - parts.keys()):
+        name = form.stored_name(form.kind.__members__[alias].name)
+        parts[name] = parts[name]._replace(aliases=(*parts[name].aliases, alias))
+    return parts
 
 
 class Flag(Form):
@@ -202,7 +210,8 @@ class Flag(Form):
 
     def parts(self, text: _Text) -> dict[str, Part]:
         is_fixed = issubclass(self.kind, int)
-        return {name: Part(str(bit), is_fixed=is_fixed) for name, bit in self._written.items()}
+        parts = {name: Part(str(bit), is_fixed=is_fixed) for name, bit in self._written.items()}
+        return _with_aliases(self, parts)
 
 
 class Record(Form):
@@ -458,6 +467,9 @@ class Model(Record):
             self.family = schemas.OPEN_MODEL
         for key, field in (kind.model_fields | kind.__private_attributes__).items():
             self._add_field(key, pydantic_fields.default_of(field), field.default_factory)
+        # In ``model_fields_set``, a carried field must not count as one that has taken its name.
+        for taken in renamed.keys() - renamed.values():
+            self._own[taken], self._stored[f"${taken}$"] = f"${taken}$", taken
 
     def _fields_of(self, value: Any) -> dict[str, Any]:
         found = vars(value) | (value.__pydantic_private__ or {})

@@ -56,6 +56,7 @@ class Part(NamedTuple):
     # other fields, or it is a ``pydantic.Field`` that works only inside another class.
     is_indirect: bool = False
     is_unstorable: bool = False  # Its default cannot be stored, so a call that keeps it fails.
+    aliases: tuple[str, ...] = ()  # Of a member of an enum: its other names on any node.
 
     def values(self) -> list[str]:
         return [each for each in (self.first, self.default, self.unvalidated) if each is not None]
@@ -94,6 +95,10 @@ class Schema:
         parts = {key: part._replace(first=part.default) for key, part in self.parts.items()}
         return replace(self, parts=parts, cache={})
 
+    @cached_property
+    def aliases(self) -> frozenset[str]:
+        return frozenset(alias for part in self.parts.values() for alias in part.aliases)
+
     def text(self) -> str:
         return self._text
 
@@ -118,7 +123,7 @@ def _parse(text: str) -> tuple[str, dict[str, Part], int, str]:
     """Parse a schema once, although each member announces it, and each change loads them all."""
     family, number, given, *hashing = json.loads(text)
     usual = Part()
-    parts = {name: usual if part == {} else Part(**part) for name, part in given.items()}
+    parts = {name: usual if part == {} else _part(**part) for name, part in given.items()}
     if type(number) is not int or family not in {*RECORDS, ENUM, FLAG, HOOKS, OBJECT}:
         raise ValueError(text)
     for part in set(parts.values()):
@@ -126,6 +131,10 @@ def _parse(text: str) -> tuple[str, dict[str, Part], int, str]:
         if family == FLAG and not (values and type(values[0]) is int and values[0] > 0):
             raise ValueError(text)
     return family, parts, number, "".join(hashing)
+
+
+def _part(aliases: Sequence[str] = (), **others: Any) -> Part:
+    return Part(aliases=tuple(map(str, aliases)), **others)
 
 
 def of_records(recorded: Mapping[str, Schema]) -> dict[str, str]:
@@ -178,7 +187,8 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
     # With a hash, stored keys rely on it.
     if len({each.is_compared for each in found}) == 1 and not members[0].hashing:
         part = part._replace(is_compared=found[0].is_compared)
-    return part._replace(is_retired=not found)
+    aliases = tuple(sorted({alias for each in found for alias in each.aliases}))
+    return part._replace(is_retired=not found, aliases=aliases)
 
 
 def conflict(name: str, recorded: Schema, own: Schema) -> str:
@@ -210,6 +220,13 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
             f"{name} has lost {lacked[0]} and gained {gained[0]}; if that is a rename, declare it"
             f" with raftd.storable(renamed={{{gained[0]!r}: {lacked[0]!r}}}), otherwise run one"
             " change on all members before the other"
+        )
+    if aliases := own.aliases.intersection(lacked) | recorded.aliases.intersection(gained):
+        alias = min(aliases)
+        return (
+            f"{name}.{alias} is {'now' if alias in lacked else 'no longer'} an alias of another"
+            " member, so nodes would store it differently; first run a release without that name"
+            " on all of them"
         )
     if required := [key for key in lacked if recorded.parts[key].is_required]:
         return (

@@ -162,6 +162,13 @@ def _record_cases(kind):
         yield case(f"a field becomes {what}", [_A, _B, _C], without, **removed, **more)
         yield case(f"{what} becomes a field", without, [_A, _B, _C], defaults={"c": 7}, **hidden)
     yield case("a field is renamed", first, record(kind, renamed, "renamed={'z': 'b'}"))
+    reused = [*renamed, replace(_C, name="b")]
+    yield case(
+        "a new field gets the former name of a renamed one",
+        record(kind, renamed, "renamed={'z': 'b'}"),
+        record(kind, reused, "renamed={'z': 'b', 'b': 'c'}"),
+        defaults={"c": 7},
+    )
     yield case("the class is renamed", first, record(kind, first, "name='Item'", "Thing"))
     for change, second, advice in (
         ("a field is renamed without a declaration", renamed, "renamed={'z': 'b'}"),
@@ -237,6 +244,9 @@ def _enum_cases(kind):
     yield case("members get other values", "C A B", **fixed)
     yield case("a member is renamed", "A Z:B C", "renamed={'Z': 'B'}")
     yield case("a member gets an alias", "A B Z:B=1 C=2")
+    apart, merged = _enum(kind, "A B C"), _enum(kind, "A B C:B=1")
+    yield Case(kind, "a member becomes an alias", [apart, merged], REFUSED, "an alias")
+    yield Case(kind, "an alias becomes a member", [merged, apart], REFUSED, "an alias")
     aliased = "a member is renamed, and its old name is an alias"
     yield case(aliased, "A Z:B=1 B=1 C=2", "renamed={'Z': 'B'}")
     yield case(f"{aliased}, without a declaration", "A Z:B=1 B=1 C=2", **renaming)

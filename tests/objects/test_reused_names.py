@@ -1,0 +1,69 @@
+"""Aliases of an enum's members, and fields that are renamed to the name of another one."""
+
+import pytest
+
+from tests.objects.changes import kinds, places
+from tests.objects.changes.cluster import Cluster, Program, Refused
+from tests.objects.changes.kinds import Field
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+
+def with_members(members, kind="Enum"):
+    source = f"@raftd.storable\nclass Item(enum.{kind}): {members}\n"
+    return kinds.HEAD + source + "def build(n): return Item.A\n" + places.source("list")
+
+
+def roll_out(cluster, source, *call):
+    for node in cluster.nodes:
+        node.start(Program(source), node.checkpoint())
+        cluster.prepare(node)
+        if call:
+            cluster.call(node, *call)
+
+
+@pytest.mark.parametrize("kind", ["Enum", "IntEnum", "Flag", "IntFlag"])
+@pytest.mark.parametrize("values", [(1, 2), (2, 1)], ids=["split", "merged"])
+def test_a_change_between_a_member_and_an_alias_takes_two_releases(kind, values):
+    before, after = (with_members(f"A = 1; B = {value}", kind) for value in values)
+    cluster = Cluster(before)
+    with pytest.raises(Refused, match=r"Item\.B is (now|no longer) an alias.* without that name"):
+        roll_out(cluster, after)
+    for source in (with_members("A = 1", kind), after):
+        roll_out(cluster, source, "make", 1)
+    with pytest.raises(Refused, match="an alias"):
+        roll_out(cluster, before)
+
+
+def test_an_alias_may_come_move_and_go():
+    cluster = Cluster(with_members("A = 1"))
+    for more in ("LATEST = 1", "B = 2; LATEST = 2", "LATEST = 1", "", "LATEST = 3"):
+        roll_out(cluster, with_members(f"A = 1; {more}"), "make", 1)
+    assert len(cluster.nodes[0].root.held) == 15
+
+
+def test_an_alias_stays_while_a_value_from_before_the_schema_has_its_name(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(Cluster, "record", lambda *_: None)
+        cluster = Cluster(with_members("A = 1"))
+        cluster.call(cluster.nodes[0], "make", 1)
+        roll_out(cluster, with_members("NEW = 1; A = 1"))
+    cluster.record(cluster.nodes[0])
+    with pytest.raises(Refused, match="Item lacks A, which a value in held has"):
+        roll_out(cluster, with_members("NEW = 1"))
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "named tuple", "pydantic model"])
+def test_a_field_is_renamed_to_the_name_of_a_removed_one(kind):
+    def release(*fields, declaration=""):
+        return kinds.record(kind, [Field("a"), *fields], declaration) + places.source("list")
+
+    cluster = Cluster(release(Field("b", "0"), Field("c", "0")))
+    node = cluster.nodes[0]
+    cluster.call(node, "put", node.program.enter().Item(a=1, b=2))
+    roll_out(cluster, release(Field("c", "0")))
+    roll_out(cluster, release(Field("b", "0"), declaration="renamed={'b': 'c'}"), "change")
+    (item,) = node.root.held
+    assert (item.a, item.b) == (301, 0)
+    if "model" in kind:
+        assert item.model_dump(exclude_unset=True) == {"a": 301}
