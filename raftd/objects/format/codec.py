@@ -630,7 +630,10 @@ class _Decoder:
             # A hook would make another value of a placeholder than other members get.
             is_hooked = schema is not None and isinstance(form, classes.Hooks)
             if form is not None and not (is_hooked and placeholders.find(data) is not None):
-                return self._read(form, stored, schema)
+                instance = self._read(form, stored, schema)
+                if schema is None and CARRIED in found and applying.compares_hooks:
+                    carried.carry(instance, carried.Carried(self._value(found[CARRIED]), {}))
+                return instance
         except (RecursionError, MemoryError):
             raise
         except Exception as error:

@@ -82,6 +82,9 @@ class _Applying(threading.local):
     compares_hooks = False
     """It is choosing a version of hooks. Doing so for inner values too would cost exponentially."""
 
+    chosen_hooks: dict[int, tuple[int, Any]] | None = None
+    """Set if inner values must choose too, since a newest version failed: their versions by id."""
+
     lacking = ""
     """The code that the running method has missed; it is kept in case the method catches errors."""
 

@@ -4,8 +4,9 @@ The recorded schema decides which fields are written, and what a missing one mea
 none, as below cluster version 4, is written as this member has it.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from itertools import repeat
 from typing import Any, NamedTuple
 
 from raftd.objects.format import carried, classes
@@ -77,23 +78,68 @@ def write(
 def _lowest_version(form: classes.Hooks, value: Any, text: Text, parse: Parse) -> int:
     """Return the first version that loses nothing, so that members without the later ones agree."""
     newest = len(form.versions)
-    if newest == 1 or applying.compares_hooks:
+    if newest == 1 or (applying.compares_hooks and applying.chosen_hooks is None):
         return newest
-    applying.compares_hooks = True
+    outer = applying.compares_hooks, applying.chosen_hooks
+    chosen = {} if applying.chosen_hooks is None else applying.chosen_hooks
+    if id(value) in chosen:
+        return chosen[id(value)][0]
+
+    def written(instance: Any, version: int) -> str | None:
+        return text(form.write(instance, version))
+
+    def is_lossless(version: int, whole: str | None) -> bool:
+        if (stored := written(value, version)) is None:
+            return False
+        again = form.read(parse(stored), version)
+        # If the newest version cannot store the value, it cannot tell what is lost either.
+        return _is_same(value, again, {}) if whole is None else written(again, newest) == whole
+
+    applying.compares_hooks, applying.chosen_hooks = True, None
     try:
-        whole = text(form.write(value, newest))
-        for version in range(1, newest):
-            try:
-                stored = text(form.write(value, version))
-                if stored and text(form.write(form.read(parse(stored), version), newest)) == whole:
-                    return version
-            except classes.HOST_FAULTS:
-                raise
-            except Exception:  # noqa: S112 (These hooks cannot express it.)
-                continue
-        return newest
+        if (whole := _tried(written, value, newest)) is None:
+            applying.chosen_hooks = chosen
+        lowest = next((n for n in range(1, newest) if _tried(is_lossless, n, whole)), newest)
+        chosen[id(value)] = lowest, value
+        return lowest
     finally:
-        applying.compares_hooks = False
+        applying.compares_hooks, applying.chosen_hooks = outer
+
+
+def _tried(function: Callable[..., Any], *args: Any) -> Any:
+    """Return None if the hooks that a function calls cannot express the value."""
+    try:
+        return function(*args)
+    except classes.HOST_FAULTS:
+        raise
+    except Exception:
+        return None
+
+
+def _is_same(one: Any, other: Any, seen: dict[tuple[int, int], Any]) -> bool:
+    """Compare all that ``copy`` would copy; an ``__eq__`` may be missing, or leave out a part."""
+    if one is other or (id(one), id(other)) in seen:
+        return True
+    seen[id(one), id(other)] = one, other  # Their ids must not be used again.
+    if isinstance(one, (set, frozenset)):  # A method has them as a subclass.
+        return bool(one == other)
+    if (kind := type(one)) is not type(other):
+        return False
+    if kind in (str, bytes, int, bool, float):
+        return repr(one) == repr(other)
+    if kind is dict:
+        return one.keys() == other.keys() and all(_is_same(one[k], other[k], seen) for k in one)
+    if kind is list or kind is tuple:
+        return len(one) == len(other) and all(map(_is_same, one, other, repeat(seen)))
+    fields = carried.carried_by(one).unusual
+    return _is_same(_reduced(one, fields), _reduced(other, fields), seen)
+
+
+def _reduced(value: Any, carried_fields: frozenset[str]) -> Any:
+    if isinstance(reduced := value.__reduce_ex__(4), str):
+        return reduced
+    kept = {k: v for k, v in carried.carried_by(value).values.items() if k in carried_fields}
+    return [kept, *(list(part) if isinstance(part, Iterator) else part for part in reduced[1:])]
 
 
 def _recorded_fields(
