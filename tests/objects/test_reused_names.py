@@ -67,3 +67,60 @@ def test_a_field_is_renamed_to_the_name_of_a_removed_one(kind):
     assert (item.a, item.b) == (301, 0)
     if "model" in kind:
         assert item.model_dump(exclude_unset=True) == {"a": 301}
+
+
+OPEN_MODEL = "class Item(pydantic.BaseModel, extra='allow')"
+DATACLASS = "@dataclasses.dataclass\nclass Item"
+
+
+def with_field(head, name, in_build="pass"):
+    """Return a release whose field is stored as ``note``."""
+    renamed = {} if name == "note" else {name: "note"}
+    source = (
+        f"import dataclasses, pydantic\n@raftd.storable(renamed={renamed})\n"
+        f"{head}: a: int; {name}: str = ''\n"
+        f"def build(n): item = Item(a=n); {in_build}; return item\n"
+        "def bump(item): item.a += 1; return item\n"
+    )
+    return kinds.HEAD + source + places.source("list")
+
+
+@pytest.mark.parametrize("head", [OPEN_MODEL, DATACLASS])
+def test_a_renamed_field_does_not_hide_an_extra_or_an_attribute(head):
+    cluster = Cluster(with_field(head, "note", "item.comment = 'x'"))
+    node = cluster.nodes[0]
+    cluster.call(node, "make", 1)
+    disk = node.checkpoint()
+    with pytest.raises(Refused, match=r"renamed field Item\.comment would hide .* in held"):
+        node.start(Program(with_field(head, "comment")), disk)
+    node.start(Program(with_field(head, "note")), disk)
+    for name in ("remark", "note"):
+        roll_out(cluster, with_field(head, name), "change")
+    assert node.root.held[0].comment == "x"
+
+
+def test_an_argument_cannot_have_an_extra_that_a_renamed_field_hides():
+    cluster = Cluster(with_field(OPEN_MODEL, "note"))
+    first, _, last = cluster.nodes
+    value, disk = last.program.enter().Item(a=1, comment="x"), first.checkpoint()
+    cluster.call(last, "put", value)
+    first.start(Program(with_field(OPEN_MODEL, "comment")), disk)
+    cluster.catch_up(first)
+    assert "Item without the field comment" in first.failure
+    with pytest.raises(Refused, match="Item without the field comment"):
+        cluster.call(last, "put", value)
+
+
+def test_an_extra_from_after_a_rename_does_not_prevent_a_restart():
+    cluster = Cluster(with_field(OPEN_MODEL, "note"))
+    renamed = with_field(OPEN_MODEL, "comment", "item.model_extra['comment'] = 'x'")
+    roll_out(cluster, renamed)
+    roll_out(cluster, renamed, "make", 1)
+    assert len(cluster.nodes[0].root.held) == 3
+
+
+def test_an_attribute_does_not_overwrite_the_field_that_had_its_name():
+    cluster = Cluster(with_field(DATACLASS, "comment", "item.note = 'x' if n else item.comment"))
+    cluster.call(cluster.nodes[0], "make", 0)
+    with pytest.raises(TypeError, match=r"Item\.comment is stored as note"):
+        cluster.call(cluster.nodes[0], "make", 1)

@@ -46,6 +46,7 @@ class _Parsed(NamedTuple):
 class _Announced(NamedTuple):
     methods: dict[str, tuple[str, int]]  # The signature and version of each.
     classes: dict[str, frozenset[str]]  # The fields or members of each.
+    schemas: dict[str, schemas.Schema]
 
 
 class Abilities:
@@ -290,9 +291,15 @@ def _lacking(need: Need, announced: _Announced) -> str:
             return f"the class {name} (raftd.storable, before the node is started)"
         case "class", name, part if part not in announced.classes.get(name, (part,)):
             return f"{name}.{part}"
-        case "class", name, classes.EXTRA, key if key in announced.classes.get(name, ()):
+        case "class", name, classes.EXTRA, key if _has_field(announced, name, key):
             return f"{name} without the field {key}, which would hide an extra of that name"
     return ""
+
+
+def _has_field(announced: _Announced, name: str, key: str) -> bool:
+    """Return whether a member has a field that is stored under this name, or renamed to it."""
+    schema = announced.schemas.get(name)
+    return key in announced.classes.get(name, ()) or (schema is not None and key in schema.aliases)
 
 
 def _distinct_calls_in(batch: Command) -> list[Command]:
@@ -309,7 +316,7 @@ def _distinct_calls_in(batch: Command) -> list[Command]:
 
 @cached_by_features
 def _announced(features: frozenset[str]) -> _Announced:
-    found = _Announced({}, {})
+    found = _Announced({}, {}, recording.announced(features))
     for feature in features:
         if feature.startswith(classes.FEATURE_PREFIX):
             name, parts = json.loads(feature.removeprefix(classes.FEATURE_PREFIX))

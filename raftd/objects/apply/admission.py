@@ -50,7 +50,8 @@ def require_parts(needs: frozenset[Need]) -> None:
         if (part in schema.parts or part in schema.aliases) and part not in form.name_set:
             raise CannotApply(f"an argument needs {name}.{part}, which this program lacks")
     for _, name, _, key in sorted(need for need in needs if len(need) == 4):
-        if name in classes.BY_NAME and key in classes.BY_NAME[name].name_set:
+        form = classes.BY_NAME.get(name)
+        if form is not None and form.stored_name(key) in form.name_set:
             raise CannotApply(f"an argument with an extra needs {name} without the field {key}")
 
 
@@ -93,9 +94,7 @@ class _Admission:
                     yield self._default_in_new_value(name, key, default)
                 if key not in own[name].parts and not part.is_retired:
                     yield self._missing_part(name, schema, key)
-            # A row from before the schema may have a name that had become an alias by then.
-            for alias in sorted(schema.aliases - own[name].aliases - own[name].parts.keys()):
-                yield self._missing_part(name, schema, alias)
+            yield from self._changed_aliases(name, schema, own[name])
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield self._changed_hooks(form)
             for key, part in own[name].parts.items() if schema.hashing else ():
@@ -106,6 +105,24 @@ class _Admission:
                     yield self._hidden_extra(name, key)
             if isinstance(form, classes.Record) and schema.family == schemas.DATACLASS:
                 yield from self._name_clashes(form, schema, own[name])
+
+    def _changed_aliases(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
+        if schema.family not in schemas.RECORDS:
+            # A row from before the schema may have a name that had become an alias by then.
+            for alias in sorted(schema.aliases - own.aliases - own.parts.keys()):
+                yield self._missing_part(name, schema, alias)
+            return
+        fields = {*schema.parts, *own.parts}
+        for key in sorted(own.aliases - schema.aliases):
+            for where, stored, _ in self._instances(name, f'"{key}":'):
+                is_extra = key in stored.data.get(classes.EXTRA, ())
+                is_attribute = schema.family == schemas.DATACLASS and key not in fields
+                if is_extra or (is_attribute and key in stored.data):
+                    what = "extra" if is_extra else "attribute"
+                    yield (
+                        f"the renamed field {name}.{key} would hide the {what} of that name in"
+                        f" {where}; give the field another name, or first remove those {what}s"
+                    )
 
     def _name_clashes(self, form: classes.Record, schema: Schema, own: Schema) -> Iterator[str]:
         """Check the names that a dataclass has turned from fields into attributes, or back."""

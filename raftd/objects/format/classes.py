@@ -252,7 +252,16 @@ class Record(Form):
 
     def write(self, value: Any) -> Any:
         data = self._fields_of(value)
-        return {self.stored_name(k): v for k, v in data.items()} if self._stored else data
+        if not self._stored:
+            return data
+        for own, name in self._stored.items():
+            is_taken = name in data and own in data and name not in self._stored
+            if is_taken and data[name] is not data[own] and data[name] != data[own]:
+                raise TypeError(
+                    f"{self.name}.{own} is stored as {name}, so the attribute {name} would"
+                    " overwrite it; give the attribute another name, or make it a property"
+                )
+        return {self.stored_name(k): v for k, v in data.items()}
 
     def read(self, data: Any) -> Any:
         """Make an instance; fields that ``data`` lacks get their default."""
@@ -340,6 +349,7 @@ class Record(Form):
                 type="" if field is None else pydantic_fields.type_name(hint, BY_TYPE),
                 is_indirect=self._is_indirect(name),
                 is_unstorable=has_value and default is None,
+                aliases=tuple({self.own_name(name)} - {name}),
             )
         return found
 

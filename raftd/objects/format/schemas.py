@@ -56,7 +56,7 @@ class Part(NamedTuple):
     # other fields, or it is a ``pydantic.Field`` that works only inside another class.
     is_indirect: bool = False
     is_unstorable: bool = False  # Its default cannot be stored, so a call that keeps it fails.
-    aliases: tuple[str, ...] = ()  # Of a member of an enum: its other names on any node.
+    aliases: tuple[str, ...] = ()  # Its other names on any node: aliases, or a field's new name.
 
     def values(self) -> list[str]:
         return [each for each in (self.first, self.default, self.unvalidated) if each is not None]
@@ -221,7 +221,8 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
             f" with raftd.storable(renamed={{{gained[0]!r}: {lacked[0]!r}}}), otherwise run one"
             " change on all members before the other"
         )
-    if aliases := own.aliases.intersection(lacked) | recorded.aliases.intersection(gained):
+    aliases = own.aliases.intersection(lacked) | recorded.aliases.intersection(gained)
+    if aliases and own.family not in RECORDS:
         alias = min(aliases)
         return (
             f"{name}.{alias} is {'now' if alias in lacked else 'no longer'} an alias of another"
