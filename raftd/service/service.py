@@ -124,9 +124,11 @@ class Service(Relaying):
         if type(hosted.machine) is KvMachine:  # A program's own machine may have its name.
             return recorded_at(propose.data, self.member.versions.current)
         try:
-            return hosted.machine.recorded(propose.data)
+            name = hosted.machine.recorded(propose.data)
+            hash(name)  # The audit log counts by name, and a client's JSON may have given a list.
         except Exception:
             return "propose"  # It may still be applied, so it must not escape the audit log.
+        return name
 
     def _take(self, caller: Caller, request: Request, body: str | None) -> None:
         if (name := request.state_machine) not in self._machines and not self._hosts(name):

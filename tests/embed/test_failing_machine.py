@@ -70,13 +70,14 @@ def test_a_lacking_feature_that_the_client_names_does_not_break_the_status(start
     assert "code_missing" in {reason.cause for reason in client.status().health.reasons}
 
 
-def test_a_command_that_cannot_be_named_is_answered_and_logged(start, caplog):
+@pytest.mark.parametrize("command", [b"{}", b'{"verb": ["a"]}'])
+def test_a_command_that_cannot_be_named_is_answered_and_logged(start, caplog, command):
     class Recording(Echo):
         def recorded(self, command):
             return json.loads(command)["verb"]
 
     caplog.set_level(logging.INFO, "raftd")
-    assert start(Recording).node(1).client.propose(b"{}").result == b"{}"
+    assert start(Recording).node(1).client.propose(command).result == command
     assert "verb=propose " in caplog.text
 
 
