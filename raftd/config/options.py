@@ -368,7 +368,7 @@ class DaemonConfig:
         _SIZE,
         0,
         "Refuse proposals (QUOTA) while the data is larger than this; 0: no limit. They are "
-        "accepted again below nine tenths of it.",
+        "accepted again below nine tenths of it. Snapshots and saved states do not count.",
         reload=True,
     )
     min_free_disk: int = _option(

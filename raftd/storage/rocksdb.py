@@ -425,7 +425,7 @@ class RocksStore:
         self._budget.adapt(self._tables)
 
     def disk_usage(self) -> int:
-        """Return the bytes allocated to all files under the data directory.
+        """Return the bytes allocated to the database; snapshots and saved states do not count.
 
         What it was before, if there is no descriptor left to look: this is no write or read of the
         data, and no reason to stop.
@@ -436,7 +436,7 @@ class RocksStore:
 
         total = 0
         try:
-            for folder, _, names in os.walk(self.data_dir, onerror=give_up):
+            for folder, _, names in os.walk(self._db_path, onerror=give_up):
                 for name in names:
                     # Compactions delete files during the walk.
                     with contextlib.suppress(FileNotFoundError):
