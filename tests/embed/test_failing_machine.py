@@ -78,7 +78,7 @@ def test_a_command_that_cannot_be_named_is_answered_and_logged(start, caplog, co
 
     caplog.set_level(logging.INFO, "raftd")
     assert start(Recording).node(1).client.propose(command).result == command
-    assert "verb=propose " in caplog.text
+    wait_for("the audit line", lambda: "verb=propose " in caplog.text)
 
 
 def test_a_malformed_command_does_not_stop_a_leader_whose_disk_is_full(start):
