@@ -350,7 +350,7 @@ class Repair:
         hit("repair.switch")
         copy.repair(node, self._replica)
         hit("repair.switched")
-        self.awaits = 0
+        self.awaits = self.log_needed_from = 0
         return ""
 
     async def _while_applying(

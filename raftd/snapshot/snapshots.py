@@ -199,7 +199,12 @@ class Snapshots:
 
     def needed_from(self, near: int) -> int:
         """Return the first entry that a snapshot's receiver needs to reach ``near``; 0 if none."""
-        return self._hold.needed_from(self._store.first_index(), near)
+        needed = self._hold.needed_from(self._store.first_index(), near)
+        own = self.repair.log_needed_from
+        # A repair's log may exceed the quota, as its staged copy does, but must not fill the disk.
+        if own and self._store.kv.free_bytes() >= self._node.config.min_free_disk:
+            return min(own, needed or own)
+        return needed
 
     def wanted_from(self) -> int:
         """Return the first entry to keep because of differing data or its repair; 0 if none."""
