@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftwire.encoding import encodable
-from raftwire.errors import AdminError, Code, MessageError, Outcome
+from raftwire.errors import AdminError, Code, MessageError, Outcome, encodable
 from raftwire.proto import PARSE_ERRORS, REQUEST_PARSE_ERRORS, admin_pb2 as pb
 from raftwire.proto.admin_pb2 import Request, Response
 

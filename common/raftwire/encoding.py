@@ -1,4 +1,4 @@
-"""Helpers for protobuf's encoding: parsing a message, and writing a string or a varint."""
+"""Helpers for protobuf's encoding: parsing a message, and writing a varint."""
 
 from __future__ import annotations
 
@@ -22,11 +22,6 @@ def parse(kind: type[M], data: bytes, problem: str) -> M:
         return kind.FromString(data)
     except PARSE_ERRORS:
         raise MessageError(problem) from None
-
-
-def encodable(text: str) -> str:
-    """Escape lone surrogates: ``json.loads`` can return them, and protobuf refuses them."""
-    return text.encode(errors="backslashreplace").decode()
 
 
 @functools.lru_cache(maxsize=1024)

@@ -177,6 +177,11 @@ def lines_of(text: str) -> list[str]:
     return text.split(SEPARATOR) if text else []
 
 
+def encodable(text: str) -> str:
+    """Escape lone surrogates: ``json.loads`` can return them, and protobuf refuses them."""
+    return text.encode(errors="backslashreplace").decode()
+
+
 def on_one_line(text: str) -> str:
     """Join the lines that `in_lines` has made, for an output with one record on a line."""
     return text.replace(SEPARATOR, "; ")

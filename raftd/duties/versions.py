@@ -19,8 +19,7 @@ from raftd.state_machine.interface import CannotApply
 from raftd.state_machine.registry import BUILT_IN
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX, NAMED_MACHINES_VERSION
 from raftd.version import __version__
-from raftwire.encoding import encodable
-from raftwire.errors import AdminError, Code, in_lines
+from raftwire.errors import AdminError, Code, encodable, in_lines
 from raftwire.limits import KIB, MEMBERS_MAX, PEER_FRAME_BYTES_MAX
 from raftwire.peer import ControlCommand
 from raftwire.proto.peer_pb2 import MachineSupport, MemberSupport, Support

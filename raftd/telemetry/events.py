@@ -10,7 +10,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from raftwire.encoding import encodable
+from raftwire.errors import encodable
 
 EVENTS_KEPT: Final = 500
 

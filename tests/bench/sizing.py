@@ -111,7 +111,7 @@ def cpu(run: Run) -> Iterator[Row]:
 
 def state(run: Run) -> Iterator[Row]:
     """Yield the memory and the disk space of a node, as keys with random values are added."""
-    yield "keys", "values, MB", "memory, MB", "without mapped files", "disk, MB", "snapshot, MB"
+    yield "keys", "values, MB", "memory, MB", "without mapped files", "database, MB", "snapshot, MB"
     with Cluster(run.folder / "state") as nodes:
         stored = 0
         for keys in (max(len(STATES), int(each * run.scale)) for each in STATES):
