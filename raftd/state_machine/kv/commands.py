@@ -297,8 +297,11 @@ def audit_name(command: pb.KvCommand) -> str:
     if (commands := commands_in(command)) is None:
         return KINDS["txn"].audit_name
     for each in commands:
-        delete = each.delete_range
-        is_one_key = each.HasField("delete_range") and not (delete.prefix or delete.range_end)
-        if (name := kind_of(each).audit_name) and not is_one_key:
+        if (name := kind_of(each).audit_name) and not _deletes_one_key(each):
             return name
     return ""
+
+
+def _deletes_one_key(command: pb.KvCommand) -> bool:
+    delete = command.delete_range
+    return command.HasField("delete_range") and not (delete.prefix or delete.range_end)

@@ -5,6 +5,7 @@ A new field of ``KvCommand`` needs a row here; a test fails until it has one.
 
 from collections.abc import Mapping
 from enum import Enum
+from functools import cache
 from typing import Final, NamedTuple
 
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION
@@ -50,6 +51,7 @@ UNKNOWN: Final = CommandKind(1, True, "", Allowed.UNCONFINED)
 """A command without a field that this code knows. Every member refuses it."""
 
 
+@cache  # Every member asks for each command of a transaction.
 def known_at(cluster_version: int, kind: str | None) -> str | None:
     """Return ``kind``; None if members of this cluster version may not know it.
 

@@ -129,7 +129,7 @@ class Transaction:
         self, store: Store, context: ApplyContext, meter: work.Meter, scope: bytes = b""
     ) -> None:
         self._store, self._context, self._meter, self._scope = store, context, meter, scope
-        self._revision = store.revision + 1
+        self._revision, self._version = store.revision + 1, context.settings.cluster_version
         # By stored key, in the order of the commands: kind, record, lease before and lease after.
         self._changes: dict[bytes, tuple[int, bytes, int, int]] = {}
         self._previous: dict[bytes, bytes] = {}
@@ -147,7 +147,7 @@ class Transaction:
 
     def run(self, command: pb.KvCommand, result: pb.KvResult) -> int:
         """Carry out a command in memory and fill in its result; return the keys deleted."""
-        kind = known_at(self._context.settings.cluster_version, command.WhichOneof("command"))
+        kind = known_at(self._version, command.WhichOneof("command"))
         self._count_command()
         succeeded, deleted = True, 0
         if kind == "put":
@@ -325,8 +325,7 @@ class Transaction:
         return self._stored_scans
 
     def _scans(self, source: Source) -> Scans:
-        version = self._context.settings.cluster_version
-        return Scans(source, self._meter, bounded=version >= BOUNDED_SCANS_VERSION)
+        return Scans(source, self._meter, bounded=self._version >= BOUNDED_SCANS_VERSION)
 
     def _get(self, key: bytes) -> bytes | None:
         """Return the record of a stored key with the changes so far, or None."""
