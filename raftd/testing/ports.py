@@ -1,26 +1,5 @@
-"""Ports that stay free until a node listens on them, and while it is down."""
+"""The name under which release 0.3.0 had `ReservedPort`."""
 
-import socket
-import sys
+from raftwire._ports import ReservedPort
 
-
-class ReservedPort:
-    """A port of the loopback interface.
-
-    On Linux a socket stays bound to it without listening. A node can listen there, but the kernel
-    does not hand the port out as a free one.
-
-    Attributes:
-        address: ``host:port``.
-    """
-
-    def __init__(self) -> None:
-        self._socket = socket.socket()
-        self._socket.bind(("127.0.0.1", 0))
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self.address = f"127.0.0.1:{self._socket.getsockname()[1]}"
-        if sys.platform != "linux":
-            self.release()
-
-    def release(self) -> None:
-        self._socket.close()
+__all__ = ["ReservedPort"]
