@@ -382,10 +382,11 @@ def election_waits(incomplete: list[int], awaited: list[int], advice: str = _STA
     return Problem(
         Cause.LOG_INCOMPLETE,
         State.UNHEALTHY,
-        "no leader is elected: "
-        + ", ".join(f"node {voter} {INCOMPLETE}" for voter in incomplete)
-        + "; the only copy may be on "
-        + ", ".join(f"node {voter}" for voter in awaited),
+        in_lines(
+            "no leader is elected",
+            *(f"node {voter} {INCOMPLETE}" for voter in incomplete),
+            *(f"the only copy may be on node {voter}" for voter in awaited),
+        ),
         advice,
     )
 

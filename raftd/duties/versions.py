@@ -202,7 +202,7 @@ class Versions:
             )
         return AdminError(
             Code.UNSUPPORTED,
-            f"{text}: " + ", ".join(f"node {k} {why}" for k, why in obstacles.items()),
+            in_lines(text, *(f"node {k} {why}" for k, why in obstacles.items())),
             hint="start every member with the new release and without --max-cluster-version; "
             "the leader then raises the version",
             details={
