@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from raftwire.errors import encodable
 from tests.harness.needs import PACKAGES, missing
 
 DEFAULT_SEED = 20_240_229
@@ -55,9 +56,7 @@ def pytest_configure() -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_logreport(report) -> None:
     """Escape lone surrogates in captured logs; a worker of xdist would crash sending them."""
-    report.sections = [
-        (name, text.encode(errors="backslashreplace").decode()) for name, text in report.sections
-    ]
+    report.sections = [(name, encodable(text)) for name, text in report.sections]
 
 
 _LONG = (

@@ -19,7 +19,7 @@ from raftd.membership.target import (
 )
 from raftd.state_machine.applier import ApplyOutcome
 from raftd.storage.entry_text import ids_in_words
-from raftd.transport.dial import advice_for, in_words
+from raftd.transport.dial import advice_for, error_in_words
 from raftwire.errors import AdminError, Code
 from raftwire.peer import ControlCommand
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
@@ -127,7 +127,7 @@ class GivenAddresses:
 def _no_answer_error(node_id: int, address: str, error: OSError) -> AdminError:
     return AdminError(
         Code.MEMBER_UNREACHABLE,
-        f"node {node_id} does not answer at {address} ({in_words(error)}); "
+        f"node {node_id} does not answer at {address} ({error_in_words(error)}); "
         "its address was not changed",
         hint=advice_for(error)
         or "check the address; if the node moves there later, stop it first, and then run "

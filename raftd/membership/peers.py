@@ -39,7 +39,7 @@ from raftd.transport.dial import (
     advice_for,
     dial,
     dial_first,
-    in_words,
+    error_in_words,
 )
 from raftd.transport.inbound import RECEIPT_SECONDS, Connection, Inbound, Session
 from raftd.transport.links import Outbound
@@ -462,7 +462,7 @@ class Peers:
             if advice_for(error) or found is None:
                 raise
             seen = found.problem
-            raise DiagnosedError(f"{in_words(error)}, and {seen.text}", seen.advice) from None
+            raise DiagnosedError(f"{error_in_words(error)}, and {seen.text}", seen.advice) from None
         dialer.abort()
 
     async def dial_for_snapshot(self, peer_id: int, on_frame: OnFrame) -> Dialer:

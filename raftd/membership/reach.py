@@ -8,7 +8,7 @@ from raft import majority
 from raftd.consensus.causes import Problem
 from raftd.consensus.loop import RaftLoop
 from raftd.membership.addresses import AddressBook
-from raftd.transport.dial import advice_for, in_words
+from raftd.transport.dial import advice_for, error_in_words
 from raftwire.errors import AdminError, Code, HelloRefused, RemoteError, in_lines
 
 Probe = Callable[[int, str], Awaitable[object]]
@@ -80,8 +80,8 @@ class Reachability:
             except (OSError, RemoteError) as error:
                 if advice := advice_for(error):
                     remedies[node_id] = f"for node {node_id}: {advice}"
-                    return f"at {address}: {in_words(error)}"
-                return f"{in_words(error)} at {address}"
+                    return f"at {address}: {error_in_words(error)}"
+                return f"{error_in_words(error)} at {address}"
             return ""
 
         unconnected = [i for i in sorted(ids) if i != node.id and not node.cluster.reachable(i)]

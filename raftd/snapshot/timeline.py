@@ -23,7 +23,7 @@ from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
 from raftd.storage.timeline import Timeline, TimelineState, put_timeline, save_timeline
 from raftd.telemetry.timing import now_ms
-from raftd.transport.dial import advice_for, in_words
+from raftd.transport.dial import advice_for, error_in_words
 from raftwire.errors import RESTORE_ALL, SORT_OUT, Code, HelloRefused, RemoteError, in_lines
 from raftwire.peer import HelloReply
 
@@ -127,7 +127,7 @@ class FirstStart:
                 self._reports.pop(peer_id, None)
                 differs = isinstance(error, HelloRefused) and error.code == Code.CLUSTER_MISMATCH
                 advice = _OTHER_DATA if differs else advice_for(error) or _NO_ANSWER
-                self._note_absent(peer_id, in_words(error), advice)
+                self._note_absent(peer_id, error_in_words(error), advice)
                 pause = _RETRY_SECONDS
             else:
                 self._reports[peer_id] = Report(

@@ -139,7 +139,7 @@ def _certificate_advice(node_id: int) -> str:
     )
 
 
-def in_words(error: BaseException) -> str:
+def error_in_words(error: BaseException) -> str:
     """Describe a connection error without its errno."""
     if isinstance(error, OSError) and error.strerror:
         return error.strerror.lower()
@@ -307,7 +307,7 @@ class Dialer(asyncio.Protocol):
             # Mark the exception as retrieved: the caller may have timed out.
             self.accepted.exception()
         if not self.closed.done():
-            self.closed.set_result(in_words(exc) if exc else "the peer closed the connection")
+            self.closed.set_result(error_in_words(exc) if exc else "the peer closed the connection")
 
     def _unanswered(self, exc: Exception | None) -> OSError:
         """Return the error for a connection that was closed before the reply to the hello."""

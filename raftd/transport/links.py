@@ -27,7 +27,7 @@ from raftd.transport.dial import (
     advice_for,
     dial,
     dial_first,
-    in_words,
+    error_in_words,
 )
 from raftd.transport.flow import Flow
 from raftd.transport.tls import PLAINTEXT, Security
@@ -354,7 +354,7 @@ class Link:
             except Exception as error:
                 # Retry after any error.
                 self.state.handshake_closed = isinstance(error, HandshakeClosedError)
-                self._not_connected(in_words(error), advice_for(error))
+                self._not_connected(error_in_words(error), advice_for(error))
                 if isinstance(error, RefusedByPeer):
                     outbound.owner.refused(error)
                 await self._sleep(next(pauses))
