@@ -7,7 +7,7 @@ import random
 from contextlib import suppress
 from typing import Final
 
-from raftwire._ports import ReservedPort
+from raftwire._transport._ports import ReservedPort
 
 _PORTS: Final = range(20_000, 32_000)
 """Below the kernel's range of ephemeral ports."""

@@ -11,8 +11,8 @@ from raftd.embed import BlockingNode, NodeOptions
 from raftd.embed.machines import Machine
 from raftd.member import Member
 from raftd.objects.state.link import CALL_TIMEOUT
-from raftwire._ports import ReservedPort
 from raftwire._transport._attempts import checked_timeout
+from raftwire._transport._ports import ReservedPort
 from raftwire.errors import AdminError
 
 M = TypeVar("M", bound=Machine)
