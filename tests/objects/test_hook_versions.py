@@ -3,9 +3,10 @@
 import enum
 import math
 from collections import OrderedDict
-from dataclasses import make_dataclass
+from dataclasses import field, make_dataclass
 from datetime import date
 from fractions import Fraction
+from functools import cached_property
 from http import HTTPStatus
 
 import pytest
@@ -14,6 +15,8 @@ import raftd
 from raftd.objects.format.carried import Carried, carry
 from raftd.objects.format.codec import Unstorable, decode, encode
 from raftd.objects.format.features import features_at, using
+from tests.objects.changes import kinds, places
+from tests.objects.changes.cluster import Cluster, Program, Refused
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -21,6 +24,10 @@ pytestmark = pytest.mark.usefixtures("declared")
 class Box:
     def __init__(self, content, label=""):
         self.content, self.label = content, label
+
+    @cached_property
+    def size(self):
+        return len(self.content)
 
 
 def test_an_earlier_decode_does_not_change_the_value():
@@ -104,3 +111,58 @@ def test_a_carried_field_does_not_need_the_newest_version(slots):
     sent = encode(box, "")
     raftd.storable(Box, version=2, encode=vars, decode=lambda data: Box(**data))
     assert encode(box, "") == sent
+
+
+def declare_failing_version():
+    raftd.storable(Box, version=2, encode=lambda box: int(box.content), decode=Box)
+
+
+def test_a_filled_cached_property_is_not_a_loss():
+    raftd.storable(Box, encode=lambda box: box.content, decode=Box)
+    declare_failing_version()
+    box = Box("n/a")
+    assert box.size == 3
+    assert encode(box, "") == encode(Box("n/a"), "")
+
+
+@pytest.mark.parametrize("container", [set, dict.fromkeys])
+def test_a_part_of_a_key_that_is_not_compared_is_not_dropped(container):
+    tag = make_dataclass(
+        "Tag", ["name", ("color", str, field(default="", compare=False))], frozen=True
+    )
+    raftd.storable(
+        Box,
+        encode=lambda box: [each.name for each in box.content],
+        decode=lambda names: Box(container(map(tag, names))),
+    )
+    declare_failing_version()
+    encode(Box(container([tag("x")])), "")
+    with pytest.raises(TypeError, match="int"):
+        encode(Box(container([tag("x", "red")])), "")
+
+
+def release(helper, newest=None):
+    source = (
+        "import threading\n"
+        "class Item:\n"
+        f"    def __init__(self, a): self.a, self.helper = a, {helper}\n"
+        "raftd.storable(Item, encode=lambda item: item.a, decode=Item)\n"
+        "build = Item\n"
+    )
+    if newest:
+        source += f"raftd.storable(Item, version=2, encode=lambda item: {newest}, decode=Item)\n"
+    return kinds.HEAD + source + places.source("list")
+
+
+@pytest.mark.parametrize("helper", ["threading.Lock()", "{object()}", "lambda: 0"])
+def test_a_version_that_would_fail_every_call_is_refused_at_the_start(helper):
+    cluster = Cluster(release(helper))
+    node = cluster.nodes[0]
+    for content in (*range(10), "n/a", 10):
+        cluster.call(node, "make", content)
+    disk = node.checkpoint()
+    with pytest.raises(Refused, match='version 2 of Item cannot store "n/a" in held'):
+        node.start(Program(release(helper, "int(item.a)")), disk)
+    for source in (release(helper, "item.a"), release("None", "int(item.a)")):
+        node.start(Program(source), disk)
+        assert node.root.held[10].a == "n/a"

@@ -124,3 +124,22 @@ def test_an_attribute_does_not_overwrite_the_field_that_had_its_name():
     cluster.call(cluster.nodes[0], "make", 0)
     with pytest.raises(TypeError, match=r"Item\.comment is stored as note"):
         cluster.call(cluster.nodes[0], "make", 1)
+
+
+@pytest.mark.parametrize("result", ["item", "dataclasses.replace(item)"])
+def test_an_attribute_that_arrives_during_a_rename_is_carried(result):
+    old, new = (
+        with_field(DATACLASS, name).replace("+= 1; return item", f"+= 1; return {result}")
+        for name in ("note", "comment")
+    )
+    cluster = Cluster(old)
+    first, _, last = cluster.nodes
+    first.start(Program(new), first.checkpoint())
+    value = last.program.enter().Item(a=1, note="n")
+    value.comment = "x"
+    cluster.call(last, "put", value)
+    cluster.call(last, "change")
+    assert first.root.held[0].comment == "n"
+    roll_out(cluster, old)
+    assert vars(first.root.held[0]) == vars(last.root.held[0])
+    assert hasattr(first.root.held[0], "comment") == (result == "item")

@@ -10,7 +10,7 @@ from raftd.objects.apply.recording import own_schemas
 from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, schemas
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import TAG, Need, decode, parse, text_of
+from raftd.objects.format.codec import TAG, Need, decode, encode, parse, text_of
 from raftd.objects.format.features import applying
 from raftd.objects.format.instances import Stored, normalize, notes_in
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
@@ -96,7 +96,7 @@ class _Admission:
                     yield self._missing_part(name, schema, key)
             yield from self._changed_aliases(name, schema, own[name])
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
-                yield self._changed_hooks(form)
+                yield self._changed_hooks(form) or self._failing_version(form, schema)
             for key, part in own[name].parts.items() if schema.hashing else ():
                 if key not in schema.parts and part.default and part.default[0] in "[{":
                     yield self._broken_hash(name, key)
@@ -282,6 +282,25 @@ class _Admission:
                     f"encode= and decode= of {form.name} have changed: they turn {before:.200}"
                     f" {where} into {again or 'no value':.200}; restore them, and declare the new"
                     f" ones after them with raftd.storable(version={len(form.versions) + 1})"
+                )
+        return ""
+
+    def _failing_version(self, form: classes.Hooks, schema: Schema) -> str:
+        """Try a new version on all values; each call stores the attributes of its object again."""
+        newest = form.names[-1]
+        is_in_use = newest in schema.parts and not schema.parts[newest].is_retired
+        if is_in_use or len(form.versions) == 1:
+            return ""
+        for where, (name, data, notes), _ in self._instances(form.name):
+            value = decode(json.dumps({TAG: ["class", [name, data]], **notes}).encode())
+            try:
+                encode(value, "its result", quiet=True)
+            except classes.HOST_FAULTS:
+                raise
+            except Exception as error:
+                return (
+                    f"{newest} of {name} cannot store {json.dumps(data):.200} in {where}"
+                    f" ({error!r}); make its encode= handle that value, or first change the value"
                 )
         return ""
 

@@ -4,8 +4,9 @@ The recorded schema decides which fields are written, and what a missing one mea
 none, as below cluster version 4, is written as this member has it.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import cached_property
 from itertools import repeat
 from typing import Any, NamedTuple
 
@@ -122,24 +123,42 @@ def _is_same(one: Any, other: Any, seen: dict[tuple[int, int], Any]) -> bool:
         return True
     seen[id(one), id(other)] = one, other  # Their ids must not be used again.
     if isinstance(one, (set, frozenset)):  # A method has them as a subclass.
-        return bool(one == other)
+        equals = {item: item for item in other}
+        return one == other and all(_is_same(item, equals[item], seen) for item in one)
     if (kind := type(one)) is not type(other):
         return False
     if kind in (str, bytes, int, bool, float):
         return repr(one) == repr(other)
     if kind is dict:
-        return one.keys() == other.keys() and all(_is_same(one[k], other[k], seen) for k in one)
+        return _is_same({*one}, {*other}, seen) and all(
+            _is_same(one[k], other[k], seen) for k in one
+        )
     if kind is list or kind is tuple:
         return len(one) == len(other) and all(map(_is_same, one, other, repeat(seen)))
-    fields = carried.carried_by(one).unusual
-    return _is_same(_reduced(one, fields), _reduced(other, fields), seen)
+    mine, theirs = parts_of(one), parts_of(other)
+    if mine is None or theirs is None:
+        return False
+    for name in carried.carried_by(one).unusual:
+        mine.append(carried.carried_by(one).values[name])
+        theirs.append(carried.carried_by(other).values.get(name, object()))
+    return _is_same(mine[1:], theirs[1:], seen)
 
 
-def _reduced(value: Any, carried_fields: frozenset[str]) -> Any:
-    if isinstance(reduced := value.__reduce_ex__(4), str):
-        return reduced
-    kept = {k: v for k, v in carried.carried_by(value).values.items() if k in carried_fields}
-    return [kept, *(list(part) if isinstance(part, Iterator) else part for part in reduced[1:])]
+def parts_of(value: Any) -> list[Any] | None:
+    """Return factory, arguments, state, items and pairs of an object; None if it does not tell."""
+    try:
+        reduced = value.__reduce_ex__(4)
+    except RecursionError:
+        raise
+    except Exception:
+        return None
+    if isinstance(reduced, str):
+        return None
+    factory, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+    if type(state) is dict:  # To fill a cache is not a change.
+        cached = {k for k in state if isinstance(getattr(type(value), str(k), 0), cached_property)}
+        state = {key: item for key, item in state.items() if key not in cached} or None
+    return [factory, arguments, state, list(items or ()), list(pairs or ())]
 
 
 def _recorded_fields(
@@ -298,7 +317,9 @@ def _to_carry(
     for name, value in sorted(data.items()):
         part, is_own = parts.get(name), name in form.name_set
         if part is None:
-            if (schema is not None) if is_own else not (name[:1] == "$" or form.keeps_attributes):
+            # A renamed field may have taken the name of an attribute.
+            is_attribute = form.keeps_attributes and form.stored_name(name) == name
+            if (schema is not None) if is_own else not (name[:1] == "$" or is_attribute):
                 values[name] = value
         elif not is_own:
             default = _value(part.default, parse)
@@ -313,7 +334,11 @@ def _to_carry(
                 unusual.add(name)
             if part.is_compared and not is_default:
                 distinct[name] = list(parts).index(name), default
-    uncopied = frozenset(name for name in values if name in parts and not parts[name].is_copied)
+    uncopied = frozenset(
+        name
+        for name in values
+        if not (parts[name].is_copied if name in parts else form.stored_name(name) == name)
+    )
     return carried.Carried(values, distinct, frozenset(unusual), uncopied)
 
 

@@ -17,7 +17,7 @@ import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import cached_property, lru_cache, partial
+from functools import lru_cache, partial
 from types import (
     GetSetDescriptorType,
     MemberDescriptorType,
@@ -29,6 +29,7 @@ from typing import Any, Final, NoReturn
 from raftd.objects.format import classes, standard_types
 from raftd.objects.format.codec import Unstorable
 from raftd.objects.format.features import applying
+from raftd.objects.format.instances import parts_of
 from raftd.objects.format.placeholders import Unknown
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
@@ -234,23 +235,6 @@ def _contents(instance: Stateful) -> dict[str, Any]:
     return dict(sorted(values.items()))
 
 
-def _parts(value: Any) -> list[Any] | None:
-    """Return factory, arguments, state, items and pairs of an object; None if it does not tell."""
-    try:
-        reduced = value.__reduce_ex__(4)
-    except RecursionError:
-        raise
-    except Exception:
-        return None
-    if isinstance(reduced, str):
-        return None
-    factory, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
-    if type(state) is dict:  # To fill a cache is not a change.
-        cached = {k for k in state if isinstance(getattr(type(value), str(k), 0), cached_property)}
-        state = {key: item for key, item in state.items() if key not in cached} or None
-    return [factory, arguments, state, list(items or ()), list(pairs or ())]
-
-
 class _Unusable:
     """Stands for an iterator, which each use would change."""
 
@@ -381,7 +365,7 @@ class _Copier:
         return method._raftd_rebound(stand_in)
 
     def _object(self, value: Any) -> Any:
-        parts = _parts(value)
+        parts = parts_of(value)
         if parts is None or type(value) is object:
             return self._shared(value)
         factory, arguments, state, items, pairs = parts
@@ -461,7 +445,7 @@ class Fingerprint:
             return kind, *map(self._of, value), *map(self._of, value.values())
         if is_replicated:
             return kind, self._of(_contents(value))
-        parts = None if issubclass(kind, Iterator) else _parts(value)
+        parts = None if issubclass(kind, Iterator) else parts_of(value)
         first = len(self.shared)
         found = self._shared(value) if parts is None else (kind, self._of(parts[1:]))
         if kind is defaultdict and self.shared[first : first + 1] == [id(value.default_factory)]:
