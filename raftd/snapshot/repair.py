@@ -191,8 +191,8 @@ class Repair:
                 Code.PRECONDITION,
                 f"the state of node {self._node.id} cannot be saved as {path}, so it was not"
                 f" replaced: {error.strerror}",
-                hint=f"{path.parent} must be a folder on the data's file system that the node can"
-                " write to",
+                hint=f"{path.parent} must be a folder that the node can write to, on the same file"
+                f" system as {self._files.directory}",
             ) from None
         hit("repair.saved")
         self._node.log.warning("state saved", file=str(path), applied=file.header.index)

@@ -426,3 +426,12 @@ def test_after_a_timeout_it_advises_repeating_the_command(short_dir):
         hold.unlink()
         raftctl("repair", "--yes", node=node)
         cluster.check_sound(balance="right")
+
+
+def test_a_state_that_cannot_be_moved_names_the_file_system_of_the_snapshots():
+    with Incident() as cluster:
+        cluster.start()
+        cluster.outvote(3)
+        (cluster[3].data_dir / "saved").touch()
+        ran = on(cluster[3], "repair", "--yes")
+        assert f"on the same file system as {cluster[3].data_dir / 'snapshots'}" in ran.err
