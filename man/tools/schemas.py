@@ -286,6 +286,7 @@ INFO: Final = record(
         "damaged": TEXT,
         "history": TEXT,
         "outvoted_at": UINT,
+        "differs_from": array(UINT),
     },
 )
 REPORT: Final = record(
@@ -538,7 +539,7 @@ def _answers() -> dict[str, Answer]:
                 lost=array(TEXT),
                 repaired=array(TEXT),
                 next=TEXT,
-                optional={"outvoted_at": UINT},
+                optional={"outvoted_at": UINT, "differs_from": array(UINT)},
             )
         ),
         "recover collect": Answer(REPORT),

@@ -41,6 +41,11 @@ def info(session: Session, data_dir: str = DATA_DIR, read_only: bool = READ_ONLY
     session.out.result(found, lambda: session.out.pairs(_lines(found)))
 
 
+def _dispute(found: Mapping[str, Any]) -> str:
+    opponents = format_ids(found["differs_from"])
+    return f"its data differed from that of node {opponents}, and no majority has decided"
+
+
 def _lines(found: Mapping[str, Any]) -> Iterable[tuple[str, object]]:
     config = found["config"]
     yield "node", found["id"]
@@ -50,6 +55,8 @@ def _lines(found: Mapping[str, Any]) -> Iterable[tuple[str, object]]:
     yield "holds", found["history"]
     if found["outvoted_at"]:
         yield "outvoted", Styled(f"its data differed after entry {found['outvoted_at']}", "red")
+    if found["differs_from"]:
+        yield "disputed", Styled(_dispute(found), "red")
     yield "state machine", found["state_machine"]
     yield "format", found["format"]
     yield "opened", f"{found['opens']} times"
@@ -172,12 +179,14 @@ def salvage(
         f"MAY BE WRONG: node {done['id']} was outvoted: after entry {done['outvoted_at']} its data"
         " differed from that of the majority; prefer the data of another member, or a backup"
     )
+    disputed = f"MAY BE WRONG: {_dispute(done)}; compare the data before you let clients in"
     human = [
         f"salvaged node {done['id']} to {done['data_dir']}: {done['records']} records, the log up"
         f" to index {done['last_index']}, cluster {done['cluster_id']}",
         *(f"repaired: {text}" for text in done["repaired"]),
         *(Styled(f"LOST: {text}", "red") for text in done["lost"]),
         *([Styled(wrong, "red")] if done["outvoted_at"] else []),
+        *([Styled(disputed, "red")] if done["differs_from"] else []),
         *(["all that this node had stored was read"] if done["complete"] else []),
         "next:",
         f"  {start}",

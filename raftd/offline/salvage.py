@@ -36,7 +36,7 @@ from raftd.storage.kvstore import (
 from raftd.storage.records import AppliedState, decode_addresses, decode_entry
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore, Hole
-from raftd.storage.standing import outvoted_in
+from raftd.storage.standing import Standing, standing_in
 from raftd.storage.timeline import TimelineState
 from raftd.telemetry.timing import now_ms
 from raftwire.envelope import CONTROL, pack_origin
@@ -130,7 +130,8 @@ class _Salvage:
         address = header.addresses.get(node_id, "")
         pending = TimelineState(identity.cluster_id.hex())
         create_pending(kv, identity, header, _EPOCH, {node_id: address}, pending)
-        outvoted = self._meta(keys.STANDING, lambda one: outvoted_in(one, self.identity.cluster_id))
+        found = self._meta(keys.STANDING, lambda one: standing_in(one, self.identity.cluster_id))
+        standing = found or Standing()
         return {
             "id": node_id,
             "cluster_id": identity.cluster_id.hex(),
@@ -141,7 +142,8 @@ class _Salvage:
             "complete": not self._lost,
             "lost": self._lost,
             "repaired": self._damaged.repaired,
-            "outvoted_at": outvoted or 0,
+            "outvoted_at": standing.outvoted_at,
+            "differs_from": sorted(standing.disputes),
         }
 
     def _copy_state(self, kv: KeyValueStore) -> None:

@@ -29,7 +29,7 @@ def info(arguments: Arguments) -> Result:
         plan, directory = recover.recovered(store.kv), Path(arguments["data_dir"])
         clock = ClusterClock(store.kv)
         clock.open(store.load_epoch())
-        state = load_timeline(store.kv)
+        state, standing = load_timeline(store.kv), load_standing(store, opened_before=0)
         return {
             "cluster_id": identity.cluster_id.hex(),
             "id": identity.node_id,
@@ -55,7 +55,8 @@ def info(arguments: Arguments) -> Result:
             "snapshots": [_snapshot(file) for file in _snapshots(arguments)],
             "timeline": None if state is None else _timeline(state),
             "history": history_of(store).text,
-            "outvoted_at": load_standing(store, opened_before=0).outvoted_at,
+            "outvoted_at": standing.outvoted_at,
+            "differs_from": sorted(standing.disputes),
             "damaged": recorded_damage(directory),
             "recovered_from": None if plan is None else plan.old_cluster_id,
             "recovered_ms": None if plan is None else plan.planned_ms,

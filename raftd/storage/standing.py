@@ -6,7 +6,7 @@ It is one record in the database, so that it changes in the same batch as the st
 
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
-from typing import Final
+from typing import Any, Final
 
 from raftd.storage import keys
 from raftd.storage.cluster_settings import STANDING_VERSION
@@ -46,18 +46,23 @@ def load_standing(store: LogStore, *, opened_before: int = 1) -> Standing:
     if values.pop("cluster_id", "") != store.identity.cluster_id.hex():
         return _of_unknown_origin(store, Standing())
     kept_up = values.pop("opens") == store.opens - opened_before
+    if kept_up or store.identity.format >= STANDING_VERSION:
+        return _standing_of(values)
+    # An earlier release may have run on this data meanwhile, and installed a snapshot.
+    return _of_unknown_origin(store, _standing_of(values))
+
+
+def standing_in(record: bytes, cluster_id: bytes) -> Standing:
+    """Return the standing in an unsealed record, for a store that cannot be opened."""
+    values = decode_json(record, _WHAT)
+    del values["opens"]
+    return _standing_of(values) if values.pop("cluster_id") == cluster_id.hex() else Standing()
+
+
+def _standing_of(values: dict[str, Any]) -> Standing:
     values["sources"] = tuple(values["sources"])
     values["disputes"] = {int(member): index for member, index in values["disputes"].items()}
-    if kept_up or store.identity.format >= STANDING_VERSION:
-        return Standing(**values)
-    # An earlier release may have run on this data meanwhile, and installed a snapshot.
-    return _of_unknown_origin(store, Standing(**values))
-
-
-def outvoted_in(record: bytes, cluster_id: bytes) -> int:
-    """Return `Standing.outvoted_at` of an unsealed record, for a store that cannot be opened."""
-    values = decode_json(record, _WHAT)
-    return int(values["outvoted_at"]) if values["cluster_id"] == cluster_id.hex() else 0
+    return Standing(**values)
 
 
 def _of_unknown_origin(store: LogStore, standing: Standing) -> Standing:
