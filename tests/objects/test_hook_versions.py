@@ -166,3 +166,23 @@ def test_a_version_that_would_fail_every_call_is_refused_at_the_start(helper):
     for source in (release(helper, "item.a"), release("None", "int(item.a)")):
         node.start(Program(source), disk)
         assert node.root.held[10].a == "n/a"
+
+
+@pytest.mark.parametrize("cluster_version", [3, 4])
+@pytest.mark.parametrize(
+    ("helper", "newest", "why"),
+    [
+        ("int(a)", "item.a", "version 1 of Item cannot read"),
+        ("threading.Lock()", "int(item.a)", "version 2 of Item cannot store"),
+        ("a == 'n/a' and object()", "[item.a, id(item.helper)]", "from version 1 to 2"),
+    ],
+)
+def test_a_new_version_must_keep_each_stored_value(helper, newest, why, cluster_version):
+    cluster = Cluster(release("None"), cluster_version)
+    node = cluster.nodes[0]
+    for content in (*range(10), "n/a", 10):
+        cluster.call(node, "make", content)
+    disk = node.checkpoint()
+    with pytest.raises(Refused, match=why):
+        node.start(Program(release(helper, newest)), disk)
+    node.start(Program(release("None", "item.a")), disk)

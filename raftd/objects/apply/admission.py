@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from raftd.objects.apply.recording import own_schemas
 from raftd.objects.apply.samples import load_sample
-from raftd.objects.format import classes, schemas
+from raftd.objects.format import classes, placeholders, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, encode, parse, text_of
-from raftd.objects.format.features import applying
+from raftd.objects.format.features import SCHEMAS_VERSION, applying, features_at, using
 from raftd.objects.format.instances import Stored, normalize, notes_in
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.schemas import Schema
@@ -96,7 +96,7 @@ class _Admission:
                     yield self._missing_part(name, schema, key)
             yield from self._changed_aliases(name, schema, own[name])
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
-                yield self._changed_hooks(form) or self._failing_version(form, schema)
+                yield self._changed_hooks(form)
             for key, part in own[name].parts.items() if schema.hashing else ():
                 if key not in schema.parts and part.default and part.default[0] in "[{":
                     yield self._broken_hash(name, key)
@@ -105,6 +105,9 @@ class _Admission:
                     yield self._hidden_extra(name, key)
             if isinstance(form, classes.Record) and schema.family == schemas.DATACLASS:
                 yield from self._name_clashes(form, schema, own[name])
+        for form in list(classes.BY_NAME.values()):
+            if isinstance(form, classes.Hooks) and len(form.versions) > 1:
+                yield self._failing_version(form)
 
     def _changed_aliases(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         if schema.family not in schemas.RECORDS:
@@ -285,24 +288,14 @@ class _Admission:
                 )
         return ""
 
-    def _failing_version(self, form: classes.Hooks, schema: Schema) -> str:
+    def _failing_version(self, form: classes.Hooks) -> str:
         """Try a new version on all values; each call stores the attributes of its object again."""
-        newest = form.names[-1]
-        is_in_use = newest in schema.parts and not schema.parts[newest].is_retired
-        if is_in_use or len(form.versions) == 1:
+        schema = self._recorded.get(form.name)
+        if schema and (newest := schema.parts.get(form.names[-1])) and not newest.is_retired:
             return ""
-        for where, (name, data, notes), _ in self._instances(form.name):
-            value = decode(json.dumps({TAG: ["class", [name, data]], **notes}).encode())
-            try:
-                encode(value, "its result", quiet=True)
-            except classes.HOST_FAULTS:
-                raise
-            except Exception as error:
-                return (
-                    f"{newest} of {name} cannot store {json.dumps(data):.200} in {where}"
-                    f" ({error!r}); make its encode= handle that value, or first change the value"
-                )
-        return ""
+        with using(features_at(SCHEMAS_VERSION)):
+            failures = (_store_again(form, one, at) for at, one, _ in self._instances(form.name))
+            return next(filter(None, failures), "")
 
     def _instances(self, name: str, containing: str = "") -> Iterator[_Found]:
         """Yield the stored instances of a class, from rows that contain a text."""
@@ -324,6 +317,34 @@ class _Admission:
                     is_item = marker is not None and not marker.startswith(b"@object")
                     where = path if is_item else join(path, key)
                     yield where, text, path in sets
+
+
+def _store_again(form: classes.Hooks, stored: Stored, where: str) -> str:
+    """Return why a call could not read a value and store it in the same version; else empty."""
+    name, data, notes = stored
+    shown, version = f"{json.dumps(data):.200} in {where}", notes.get(VERSION, 1)
+    value = decode(json.dumps({TAG: ["class", [name, data]], **notes}).encode())
+    if type(value) is placeholders.Unknown and placeholders.find(value) is value:
+        return (
+            f"version {version} of {name} cannot read {shown}; make its decode= and the"
+            " constructor handle that value, or first change the value"
+        )
+    try:
+        again = parse(encode(value, "its result", quiet=True))
+    except classes.HOST_FAULTS:
+        raise
+    except Exception as error:
+        return (
+            f"{form.names[-1]} of {name} cannot store {shown} ({error!r}); make its encode="
+            " handle that value, or first change the value"
+        )
+    if isinstance(again, dict) and (other := again.get(VERSION, 1)) != version:
+        return (
+            f"{name} would move {shown} from version {version} to {other}, unlike the other members"
+            "; look for a random or rounded part, or one that the new encode= drops, or first"
+            " change the value"
+        )
+    return ""
 
 
 def _walk(data: Any, name: str, is_key: bool) -> Iterator[tuple[Stored, bool]]:
