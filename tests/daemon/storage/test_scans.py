@@ -70,10 +70,12 @@ class Landings:
 
 
 @pytest.mark.parametrize("kept", [[], [b"m1", b"m2"]])
-def test_a_reverse_scan_does_not_cross_even_a_few_deleted_keys(store, monkeypatch, kept):
+@pytest.mark.parametrize("inside", [0, 10])
+def test_a_reverse_scan_does_not_cross_even_a_few_deleted_keys(store, monkeypatch, kept, inside):
     """Each may have had a large value, which RocksDB reads until it is compacted away."""
-    before, reached = [b"b%d" % n for n in range(10)], []
-    write(store, [b"a", *before, *kept], before)
+    deleted, reached = [b"b%d" % n for n in range(10)], []
+    deleted += [b"m1%d" % n for n in range(inside)]  # They take the iterator without a limit.
+    write(store, [b"a", *deleted, *kept], deleted)
     with monkeypatch.context() as patch:
         patch.setattr(store, "_tables", [Landings(table, reached) for table in store._tables])
         assert [key for key, _ in store.scan(STATE, b"m", b"n", reverse=True)] == kept[::-1]

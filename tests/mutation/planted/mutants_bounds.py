@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutation.planted.mutants import plant
 
-_SCANS = "tests/daemon/storage/test_scans.py::test_a_scan_leaves_the_deleted_keys_beside_its_range"
+_SCANS = "tests/daemon/storage/test_scans.py::test_"
 _DELETES = "tests/daemon/clients/test_large_deletes.py::test_"
 _ROUNDS = "tests/costs/test_rounds.py::test_"
 _RESTARTS = "tests/daemon/limits/test_restarts.py::test_"
@@ -17,13 +17,13 @@ def _plant(name: str, what: str, test: str, edit: tuple[str, str, str]) -> None:
 _plant(
     "scan-past-the-end",
     "a scan steps over the deleted keys after its range",
-    f"{_SCANS}_alone",
+    f"{_SCANS}a_scan_leaves_the_deleted_keys_beside_its_range_alone",
     ("raftd.storage.rocksdb_scans:bounded_iterator", "if end is not None:", "if False:"),
 )
 _plant(
     "scan-past-the-start",
     "a reverse scan steps over the deleted keys before its range",
-    f"{_SCANS}_alone",
+    f"{_SCANS}a_reverse_scan_does_not_cross_even_a_few_deleted_keys",
     ("raftd.storage.rocksdb_scans:_back_to", "if key == first:", "if False:"),
 )
 _plant(
