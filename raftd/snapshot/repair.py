@@ -29,7 +29,7 @@ from raftd.snapshot.make import SnapshotMaker
 from raftd.storage.data_dir import sync_dir
 from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
-from raftwire.errors import AdminError, Code, Outcome
+from raftwire.errors import AdminError, Code, Outcome, in_lines
 
 SAVED_FOLDER: Final = "saved"
 """In the data directory: the states that were replaced although they differed."""
@@ -107,12 +107,18 @@ def choose_source(
     """
     majority = witnesses.majority()
     if not majority:
+        hint = (
+            "start the other voters, and see `raftctl verify`; if they are lost, or one has caught"
+            " up by a snapshot of another and is not a witness, follow raftctl-repair(1)"
+        )
+        if older := list(filter(witnesses.is_older, node.cluster.members.voter_ids())):
+            upgrade = f"upgrade node {ids_in_prose(older)}: 0.3.0 or earlier is not a witness"
+            hint = in_lines(upgrade, f"if that is not enough, {hint}")
         raise AdminError(
             Code.NO_QUORUM,
             f"node {node.id} is outvoted, but the members that it reaches now are not a majority"
             " with one state; nothing was changed",
-            hint="start the other voters, and see `raftctl verify`; if they are lost, or one has"
-            " caught up by a snapshot of another and is not a witness, follow raftctl-repair(1)",
+            hint=hint,
             retryable=False,
         )
     lagging = node.cluster.facts().lagging
