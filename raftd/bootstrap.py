@@ -19,6 +19,7 @@ from raftd.service.handlers.soundness import SoundnessService
 from raftd.service.handlers.status import StatusService
 from raftd.service.service import Service
 from raftd.service.unix_socket import AdminServer
+from raftd.snapshot.files import set_aside
 from raftd.snapshot.preload import preloaded
 from raftd.state_machine.interface import StateMachine
 from raftd.state_machine.registry import create
@@ -93,6 +94,8 @@ async def _open_data(
     store = _initialize(
         config,
         directory,
+        identity,
+        log,
         lambda kv: LogStore.create(
             kv,
             identity,
@@ -206,7 +209,7 @@ async def _join(
             save_timeline(kv, TimelineState.decode(reply.timeline_state))
         return LogStore.create(kv, identity, addresses=dict(reply.addrs))
 
-    store = _initialize(config, directory, initialize)
+    store = _initialize(config, directory, identity, log, initialize)
     log.info(
         "waiting to be added",
         cluster=identity.cluster_id.hex(),
@@ -216,10 +219,16 @@ async def _join(
 
 
 def _initialize(
-    config: DaemonConfig, directory: Path, initialize: Callable[[RocksStore], LogStore]
+    config: DaemonConfig,
+    directory: Path,
+    identity: Identity,
+    log: Log,
+    initialize: Callable[[RocksStore], LogStore],
 ) -> LogStore:
     kv = RocksStore.create(directory)
     try:
+        for path in set_aside(directory, identity.cluster_id):
+            log.warning("snapshot of lost data kept", file=str(path))
         store = initialize(kv)
         check_token(kv, config.cluster_token)
     except BaseException:

@@ -8,6 +8,7 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 from typing import BinaryIO
 
 from raft.eraftpb import ConfState
@@ -15,6 +16,7 @@ from raftd.legacy.backup import make_current
 from raftd.legacy.convert import Progress as ConversionProgress
 from raftd.offline.backup import derived_id, describe_file, restore_origin, verify_file
 from raftd.offline.protocol import Arguments, Progress, Result, conversion_progress
+from raftd.snapshot.files import set_aside
 from raftd.snapshot.format import SnapshotHeader, StreamReader
 from raftd.snapshot.install import put_records
 from raftd.storage.identity import Identity
@@ -39,6 +41,7 @@ def run(arguments: Arguments) -> Result:
         origin = restore_origin(verified.sha256, cluster_id, peers, above)
         stream.seek(0)
         with closing(RocksStore.create(arguments["data_dir"])) as kv:
+            set_aside(Path(arguments["data_dir"]), cluster_id, header.index)
             pending = TimelineState(origin, above)
             progress = Progress("bytes restored", verified.size)
             restore(kv, stream, identity, peers, pending, progress, conversion_progress()).close()

@@ -21,12 +21,13 @@ from raftd.snapshot.format import (
     SnapshotRefused,
     StreamReader,
 )
-from raftd.storage.data_dir import sync_dir
+from raftd.storage.data_dir import io_errors, sync_dir
 from raftd.storage.kvstore import UNREADABLE
 from raftwire.limits import MIB
 
 SUFFIX: Final = ".raftsnap"
 PART: Final = ".part"
+_FORMER: Final = ".former"
 _ID: Final = re.compile(r"[0-9]{1,20}-[0-9]{1,20}-[0-9a-f]{16}")
 _HASH_SUFFIX_DIGITS: Final = 48
 """Number of hash digits that follow the id in a file's name. With the whole hash in the name, a
@@ -447,6 +448,30 @@ class SnapshotStore:
                     self.drop(snapshot_id)
                 except OSError as error:
                     self.on_undeletable(error)
+
+
+def set_aside(data_dir: Path, cluster_id: bytes, after: int = 0) -> list[Path]:
+    """Rename the snapshots beyond an index before a new database is filled; return the new paths.
+
+    They may be the last copy of a lost database. The node would take them for received files of
+    another state, and delete them. They stay in their folder, which may be on another disk.
+    """
+    folder, kept = data_dir / "snapshots", []
+    with io_errors(data_dir):
+        for path in sorted(folder.glob(f"*{SUFFIX}")):
+            try:
+                header = load(path).header
+            except (SnapshotError, ValueError):
+                continue  # The node does not use it; it may be a backup under another name.
+            except OSError:
+                pass  # A later start may be able to read it.
+            else:
+                if header.cluster_id != cluster_id or header.index <= after:
+                    continue
+            kept.append(path.rename(path.with_name(path.name + _FORMER)))
+        if kept:
+            sync_dir(folder)
+    return kept
 
 
 def load(path: Path) -> SnapshotFile:

@@ -82,6 +82,7 @@ _BY_KIND: Final = {
         "snapshot sent": "A member has received and installed a snapshot.",
         "snapshot not made": "Its file could not be written; the state is not affected.",
         "old snapshot not deleted": "A surplus, partial or damaged file could not be deleted.",
+        "snapshot of lost data kept": "It has outlived its database, and may be the last copy.",
         "snapshot not sent": "A transfer failed and will be retried.",
         "snapshot not installed": "A leader's snapshot was refused; it tries again.",
         "snapshot damaged": "A file has changed since it was written; it is not sent.",

@@ -1,0 +1,34 @@
+"""A snapshot that has outlived its database may be the last copy, so new data must not cost it."""
+
+import pytest
+
+from tests.daemon.soundness.incident import Incident, logged, value_in
+from tests.harness.ctl import raftctl
+
+
+@pytest.mark.parametrize("restores", [False, True])
+def test_the_snapshot_of_a_lost_database_is_kept(restores):
+    with Incident(1, suspects=()) as cluster:
+        cluster.start()
+        node, backup = cluster[1], cluster.folder / "backup"
+        raftctl("snapshot", "save", backup, node=node)
+        cluster.put("balance", "only here")
+        index = raftctl("snapshot", "create", node=node)["snapshot"]["index"]
+        node.kill()
+        lost = node.data_dir.rename(cluster.folder / "lost")
+        node.data_dir.mkdir()
+        folder = (lost / "snapshots").rename(node.data_dir / "snapshots")
+        (name,) = (file.name for file in folder.iterdir() if b"only here" in file.read_bytes())
+        backup = backup.rename(folder / "nightly.raftsnap")
+        if restores:
+            where = "--id", 1, "--data-dir", node.data_dir, "--peers", f"1={node.address}"
+            raftctl("snapshot", "restore", backup, *where, "--keep-cluster-id", "--yes")
+        cluster.start()
+        for _ in range(index + 2):
+            cluster.put("balance", "new")
+            raftctl("snapshot", "create", node=node)
+        cluster.restart(1)
+        (kept,) = folder.glob(f"{name}*")
+        assert value_in(kept) == b"only here"
+        assert backup.exists()
+        assert restores or logged(node, "snapshot of lost data kept")
