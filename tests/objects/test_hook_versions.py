@@ -1,5 +1,6 @@
 """The choice among the versions of a class's hooks."""
 
+import decimal
 import enum
 import math
 from collections import OrderedDict
@@ -186,3 +187,25 @@ def test_a_new_version_must_keep_each_stored_value(helper, newest, why, cluster_
     with pytest.raises(Refused, match=why):
         node.start(Program(release(helper, newest)), disk)
     node.start(Program(release("None", "item.a")), disk)
+
+
+CENTS = """
+from decimal import Decimal
+class Item:
+    def __init__(self, a): self.a = Decimal(a)
+def in_cents(item): return str(item.a.quantize(Decimal("0.01")))
+raftd.storable(Item, encode=in_cents, decode=Item)
+build = Item
+"""
+SECOND = "raftd.storable(Item, version=2, encode=lambda item: str(item.a), decode=Item)\n"
+
+
+@pytest.mark.parametrize(("cluster_version", "more"), [(3, SECOND), (4, "")], ids=["two", "one"])
+def test_the_decimal_context_of_the_program_does_not_prevent_a_restart(cluster_version, more):
+    source = kinds.HEAD + CENTS + more + places.source("list")
+    with decimal.localcontext(prec=6):
+        cluster = Cluster(source, cluster_version)
+        node = cluster.nodes[0]
+        cluster.call(node, "make", "27000.03")
+        node.start(Program(source), node.checkpoint())
+    assert str(node.root.held[0].a) == "27000.03"

@@ -3,6 +3,7 @@
 import json
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from decimal import localcontext
 from itertools import islice
 from typing import Any, Final
 
@@ -15,6 +16,7 @@ from raftd.objects.format.features import SCHEMAS_VERSION, applying, features_at
 from raftd.objects.format.instances import Stored, normalize, notes_in
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.schemas import Schema
+from raftd.objects.format.standard_types import DECIMAL_CONTEXT
 from raftd.objects.format.tables import DICT, STAMP, Table, row_at, sets_in
 from raftd.objects.state.base import layout
 from raftd.objects.state.shapes import SHAPES, is_record, own_shape
@@ -272,20 +274,11 @@ class _Admission:
 
     def _changed_hooks(self, form: classes.Hooks) -> str:
         for where, data, version in self._samples(form):
-            try:
-                again = text_of(form.write(form.read(decode(data), version), version))
-            except classes.HOST_FAULTS:
-                raise
-            except Exception as error:
-                again = repr(error)
-            before = text_of(decode(data))
-            # Unchanged hooks may write the items of a set, which each process orders differently.
-            if Counter(again) != Counter(before):
-                return (
-                    f"encode= and decode= of {form.name} have changed: they turn {before:.200}"
-                    f" {where} into {again or 'no value':.200}; restore them, and declare the new"
-                    f" ones after them with raftd.storable(version={len(form.versions) + 1})"
-                )
+            with localcontext(DECIMAL_CONTEXT):
+                why = _reproduce(form, data, version, where)
+            # Arguments and initial items were tried in the decimal context of the program.
+            if why and _reproduce(form, data, version, where):
+                return why
         return ""
 
     def _failing_version(self, form: classes.Hooks) -> str:
@@ -293,7 +286,7 @@ class _Admission:
         schema = self._recorded.get(form.name)
         if schema and (newest := schema.parts.get(form.names[-1])) and not newest.is_retired:
             return ""
-        with using(features_at(SCHEMAS_VERSION)):
+        with using(features_at(SCHEMAS_VERSION)), localcontext(DECIMAL_CONTEXT):
             failures = (_store_again(form, one, at) for at, one, _ in self._instances(form.name))
             return next(filter(None, failures), "")
 
@@ -317,6 +310,25 @@ class _Admission:
                     is_item = marker is not None and not marker.startswith(b"@object")
                     where = path if is_item else join(path, key)
                     yield where, text, path in sets
+
+
+def _reproduce(form: classes.Hooks, data: bytes, version: int, where: str) -> str:
+    """Return why the hooks no longer give the data that they have read; else empty."""
+    try:
+        again = text_of(form.write(form.read(decode(data), version), version))
+    except classes.HOST_FAULTS:
+        raise
+    except Exception as error:
+        again = repr(error)
+    before = text_of(decode(data))
+    # Unchanged hooks may write the items of a set, which each process orders differently.
+    if Counter(again) != Counter(before):
+        return (
+            f"encode= and decode= of {form.name} have changed: they turn {before:.200}"
+            f" {where} into {again or 'no value':.200}; restore them, and declare the new"
+            f" ones after them with raftd.storable(version={len(form.versions) + 1})"
+        )
+    return ""
 
 
 def _store_again(form: classes.Hooks, stored: Stored, where: str) -> str:
