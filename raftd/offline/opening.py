@@ -7,6 +7,7 @@ from typing import Final
 
 from raftd.legacy.directory import prepare, readable
 from raftd.offline.protocol import Arguments
+from raftd.snapshot.files import files_in
 from raftd.storage.bounds import SIDE_BOUNDS
 from raftd.storage.data_dir import DB_DIR, DirectoryLock, check_data_dir, exists, is_open
 from raftd.storage.identity import SIDE_IDENTITY, IdentityError, NotInitialized
@@ -106,7 +107,4 @@ def check_node_id(arguments: Arguments, found: int) -> None:
 
 def snapshot_files(arguments: Arguments) -> list[Path]:
     """Return the complete snapshot files in the data directory."""
-    folder = Path(arguments["data_dir"], "snapshots")
-    # Not `glob`, which takes a folder that may not be read for an empty one.
-    files = folder.iterdir() if exists(folder) else ()
-    return sorted(file for file in files if file.suffix == ".raftsnap")
+    return files_in(Path(arguments["data_dir"]))

@@ -21,7 +21,7 @@ from raftd.snapshot.format import (
     SnapshotRefused,
     StreamReader,
 )
-from raftd.storage.data_dir import io_errors, sync_dir
+from raftd.storage.data_dir import exists, io_errors, sync_dir
 from raftd.storage.kvstore import UNREADABLE
 from raftwire.limits import MIB
 
@@ -450,15 +450,30 @@ class SnapshotStore:
                     self.on_undeletable(error)
 
 
+def files_in(data_dir: Path) -> list[Path]:
+    """Return the complete snapshot files in a data directory."""
+    folder = data_dir / "snapshots"
+    # Not `glob`, which takes a folder that may not be read for an empty one.
+    files = folder.iterdir() if exists(folder) else ()
+    return sorted(file for file in files if file.suffix == SUFFIX)
+
+
+def keep_as_former(path: Path) -> Path:
+    """Rename a snapshot durably, so that no node uses or deletes it; return the new path."""
+    kept = path.rename(path.with_name(path.name + _FORMER))
+    sync_dir(path.parent)
+    return kept
+
+
 def set_aside(data_dir: Path, cluster_id: bytes, after: int = 0) -> list[Path]:
     """Rename the snapshots beyond an index before a new database is filled; return the new paths.
 
     They may be the last copy of a lost database. The node would take them for received files of
     another state, and delete them. They stay in their folder, which may be on another disk.
     """
-    folder, kept = data_dir / "snapshots", []
+    kept = []
     with io_errors(data_dir):
-        for path in sorted(folder.glob(f"*{SUFFIX}")):
+        for path in files_in(data_dir):
             try:
                 header = load(path).header
             except (SnapshotError, ValueError):
@@ -468,9 +483,7 @@ def set_aside(data_dir: Path, cluster_id: bytes, after: int = 0) -> list[Path]:
             else:
                 if header.cluster_id != cluster_id or header.index <= after:
                     continue
-            kept.append(path.rename(path.with_name(path.name + _FORMER)))
-        if kept:
-            sync_dir(folder)
+            kept.append(keep_as_former(path))
     return kept
 
 

@@ -17,7 +17,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.duties.witnesses import Witnesses
-from raftd.snapshot.files import SnapshotFile, SnapshotStore
+from raftd.snapshot.files import SnapshotFile, SnapshotStore, keep_as_former
 from raftd.snapshot.log_hold import SILENCE_SECONDS, LogHold
 from raftd.snapshot.make import SnapshotMaker
 from raftd.snapshot.receive import Receiver, SnapshotSession
@@ -67,6 +67,8 @@ class Snapshots:
         )
         self._unverified = self._receiver.unverified
         self._unverified.update(f.id for f in files.list() if f.header.index > self._applier.index)
+        # They may have outlived a later database. An outvoted node's are the majority's.
+        self._ahead_at_start = frozenset(() if node.cluster.outvoted_at else self._unverified)
         self._releases: dict[int, Timer] = {}  # Of the files of interrupted repairs, by member.
         self._requests: dict[int, object] = {}  # Identifies each member's last one for a repair.
         files.is_own = self._is_own
@@ -101,10 +103,17 @@ class Snapshots:
         return digest == file.header.applied.digest
 
     def _verify_files(self) -> None:
-        """Remove the received files that this node has passed with another state."""
+        """Remove or set aside the files that this node has passed with another state."""
         files = [file for file in self.files.list() if file.id in self._unverified]
         for file in files:
-            if file.header.index <= self._applier.index and not self._is_own(file):
+            if file.header.index > self._applier.index or self._is_own(file):
+                continue
+            # A crash before its installation leaves a file that the next transfer supersedes.
+            is_superseded = file.header.index <= self._witnesses.standing.copied_at
+            if file.id in self._ahead_at_start and not is_superseded:
+                kept = keep_as_former(file.path)
+                self._node.log.warning("snapshot of lost data kept", file=str(kept))
+            else:
                 self.files.remove(file)
         self._unverified.intersection_update(
             file.id for file in files if file.header.index > self._applier.index
