@@ -177,7 +177,7 @@ def collect(store: LogStore, now_ms: int) -> Report:
         birth=history.birth,
         history=history.text,
         outvoted_at=standing.outvoted_at,
-        differs_from=sorted(standing.disputes),
+        differs_from=standing.opponents(identity.node_id, conf_state),
         samples=_samples(store),
         incomplete=incomplete,
         later_voters=_later_voters(store) if incomplete else [],

@@ -132,6 +132,7 @@ class _Salvage:
         create_pending(kv, identity, header, _EPOCH, {node_id: address}, pending)
         found = self._meta(keys.STANDING, lambda one: standing_in(one, self.identity.cluster_id))
         standing = found or Standing()
+        members = self._meta(keys.CONF_STATE, ConfState.FromString) or ConfState()
         return {
             "id": node_id,
             "cluster_id": identity.cluster_id.hex(),
@@ -143,7 +144,7 @@ class _Salvage:
             "lost": self._lost,
             "repaired": self._damaged.repaired,
             "outvoted_at": standing.outvoted_at,
-            "differs_from": sorted(standing.disputes),
+            "differs_from": standing.opponents(node_id, members),
         }
 
     def _copy_state(self, kv: KeyValueStore) -> None:

@@ -56,7 +56,7 @@ def info(arguments: Arguments) -> Result:
             "timeline": None if state is None else _timeline(state),
             "history": history_of(store).text,
             "outvoted_at": standing.outvoted_at,
-            "differs_from": sorted(standing.disputes),
+            "differs_from": standing.opponents(identity.node_id, store.conf_state),
             "damaged": recorded_damage(directory),
             "recovered_from": None if plan is None else plan.old_cluster_id,
             "recovered_ms": None if plan is None else plan.planned_ms,

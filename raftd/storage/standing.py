@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final
 
+from raft.eraftpb import ConfState, member_ids
 from raftd.storage import keys
 from raftd.storage.cluster_settings import STANDING_VERSION
 from raftd.storage.identity import decode_json, encode_json
@@ -32,6 +33,13 @@ class Standing:
     repaired_at: int = 0
     # The members that differ without a majority on either side, each with the index.
     disputes: Mapping[int, int] = field(default_factory=dict)
+
+    def opponents(self, node_id: int, members: ConfState) -> list[int]:
+        """Return the other side of the disputes that are still open.
+
+        Only a member's report ends a stored dispute, and the last member of a cluster gets none.
+        """
+        return [] if member_ids(members) == {node_id} else sorted(self.disputes)
 
 
 def load_standing(store: LogStore, *, opened_before: int = 1) -> Standing:

@@ -25,3 +25,15 @@ def test_info_and_salvage_warn_of_differing_data(is_decided):
             ran = run_ctl("offline", "salvage", *where, "--to", str(cluster.folder / f"s{node_id}"))
             assert ran.code == 0
             assert ("MAY BE WRONG" in ran.out) == (expected in ran.out) == (node_id == 3)
+
+
+def test_only_the_removed_node_keeps_its_dispute_with_the_last_member():
+    with Incident(2, suspects=(2,)) as cluster:
+        cluster.start_in_dispute(wrong=2, absent=())
+        raftctl("member", "remove", 2, "--yes", node=cluster[1])
+        for node_id, opponents in ((1, []), (2, [1])):
+            cluster[node_id].terminate()
+            where = "--data-dir", cluster[node_id].data_dir
+            salvage = "offline", "salvage", "--to", cluster.folder / f"s{node_id}"
+            for command in (("offline", "info"), ("recover", "collect"), salvage):
+                assert raftctl(*command, *where)["differs_from"] == opponents
