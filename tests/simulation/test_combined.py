@@ -17,6 +17,7 @@ from tests.mutation.planted.all_mutants import MUTANTS
 from tests.mutation.planted.hunting import hunt
 from tests.simulation.campaign import run_some
 from tests.simulation.combined.hosts import cut_power
+from tests.simulation.combined.node import ELECTION_TICKS
 from tests.simulation.combined.run import CombinedRun
 from tests.simulation.engine.swarm import MECHANISMS, draw
 from tests.simulation.operating.commands import ask
@@ -320,10 +321,23 @@ def test_a_former_leader_never_applies_entries_whose_replacement_it_has_lost(clu
 
 def test_a_read_lease_ends_with_the_voters_that_granted_it(cluster):
     run = cluster(mechanisms=("read_leases",))
-    reads = run.world.nodes[1].raft.read_only
-    before = reads._lease_from
-    done(run, 1, kind=Change.CHANGE, voters=(1, 4, 5), addrs={4: "host4", 5: "host5"})
-    assert reads._lease_from > before
+    world = run.world
+    for node_id, node in world.nodes.items():
+        ticks = world.rollout = max(ELECTION_TICKS) if node_id <= 3 else min(ELECTION_TICKS)
+        while node.raft.config.election_tick != ticks or node.config.read_mode != "lease":
+            run.kill(node_id)
+            world.start(node_id)
+    run.wait(2 * run.election_ms)
+    run.elect(1)
+    done(run, 1, kind=Change.BEGIN, voters=(1, 4, 5), addrs={4: "host4", 5: "host5"})
+    ask(world, 1, 5.0, member_change=Change(kind=Change.FINALIZE))
+    assert run.wait(5000.0, lambda: world.nodes[4].raft.prs.voter_ids() == {1, 4, 5})
+    run.cut |= apart([1], range(2, 7))
+    before = world.checker.committed
+    assert run.wait(5000.0, lambda: world.checker.committed > before)
+    assert world.nodes[1].raft.is_leader()
+    world.invoke(read := Op(b"", "get", b"k0", b"", b"", 0, b""), 1)
+    assert not run.wait(100.0, lambda: read.returned)
 
 
 # -- Wrong members ---------------------------------------------------------------------------------
