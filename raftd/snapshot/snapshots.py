@@ -55,6 +55,8 @@ class Snapshots:
             "old snapshot not deleted", reason=str(error)
         )
         files.prune()  # A crash may have come first, or the limit is lower now.
+        # Until `_is_own` can tell, so that a file of a lost database postpones no periodic one.
+        files.is_own = lambda file: file.header.index <= self._applier.index
         self._maker = SnapshotMaker(node, replica, files, threads)
         self._maker.count_earlier_runs(inherited)
         self._sender = Sender(node, files, witnesses, dial, threads)
@@ -66,7 +68,9 @@ class Snapshots:
             node, replica, files, witnesses, self.repair, threads, self._maker.installed
         )
         self._unverified = self._receiver.unverified
-        self._unverified.update(f.id for f in files.list() if f.header.index > self._applier.index)
+        ahead = [file for file in files.list() if file.header.index > self._applier.index]
+        self._unverified.update(file.id for file in ahead)
+        self._applier.keeps_digests_at = tuple(file.header.index for file in ahead)
         # They may have outlived a later database. An outvoted node's are the majority's.
         self._ahead_at_start = frozenset(() if node.cluster.outvoted_at else self._unverified)
         self._releases: dict[int, Timer] = {}  # Of the files of interrupted repairs, by member.

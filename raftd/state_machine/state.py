@@ -69,6 +69,7 @@ class ReplicatedState:
         self.aborted_at = 0  # The last entry that has given up a membership change, or may have.
         # Whether a member was a learner when it left, by the entries applied since the start.
         self.left_as_learner: dict[int, bool] = {}
+        self.keeps_digests_at: tuple[int, ...] = ()  # However far a batch passes these indexes.
         self.reload()
 
     def _host(self, name: str, machine: StateMachine) -> HostedMachine:
@@ -175,7 +176,7 @@ class ReplicatedState:
         for records in self._records():
             records.flush(batch)
         self.clock.flush(batch)
-        self.digests.trim()
+        self.digests.trim(self.keeps_digests_at)
         applied = AppliedState(self.index, self.term, self.digest, *self.sessions.counters)
         self.log_store.set_applied(batch, applied)
         self._saved_in, self._saved_index = batch, self.index

@@ -4,11 +4,11 @@ import shutil
 
 import pytest
 
-from raftd.snapshot.files import set_aside
+from raftd.snapshot.files import files_in, load, set_aside
 from raftd.storage.kvstore import StoreReadError
-from tests.daemon.soundness.incident import Incident, logged, value_in
+from tests.daemon.soundness.incident import Incident, logged, value_in, wait_for_ticks
 from tests.harness.ctl import raftctl
-from tests.harness.processes import wait_for
+from tests.harness.processes import DEADLINE, wait_for
 
 
 @pytest.mark.parametrize("restores", [False, True])
@@ -65,3 +65,54 @@ def test_a_folder_that_cannot_be_listed_is_not_taken_for_an_empty_one(tmp_path):
     (tmp_path / "snapshots").touch()  # Permissions would not stop root.
     with pytest.raises(StoreReadError):
         set_aside(tmp_path, bytes(16))
+
+
+def test_a_file_above_the_applied_index_does_not_postpone_periodic_snapshots():
+    with Incident(1, "--snapshot-entries", "10", suspects=()) as cluster:
+        cluster.start()
+        node = cluster[1]
+        _write(node, 100)
+        raftctl("snapshot", "create", node=node)
+        node.terminate()
+        lost = node.data_dir.rename(cluster.folder / "lost")
+        cluster.start()
+        node.terminate()
+        shutil.copytree(lost / "snapshots", node.data_dir / "snapshots", dirs_exist_ok=True)
+        cluster.start()
+        _write(node, 20)
+        wait_for("a snapshot", lambda: node.status().snapshot.index)
+        assert max(files_in(lost), key=_index_of).name in {f.name for f in files_in(node.data_dir)}
+
+
+def test_a_received_file_is_recognized_after_a_long_log():
+    with Incident(suspects=()) as cluster:
+        cluster.start()
+        cluster.lead(1)
+        node = cluster[3]
+        node.terminate()
+        _write(cluster[1], 10)
+        cluster.compact(1)
+        # As if one batch had passed the file by thousands of entries.
+        node.customize("from raftd.state_machine import digests; digests.RECENT_ENTRIES = 1")
+        node.variables["RAFTD_FAIL"] = "snapshot.received:1"
+        node.start()
+        node.wait()
+        del node.variables["RAFTD_FAIL"]
+        (file,) = files_in(node.data_dir)
+        cluster.lead(2)
+        _write(cluster[2], 600)  # Enough for a save, which trims the digests.
+        node.start()
+        cluster.catch_up()
+        wait_for_ticks(node, 2)
+        assert file.exists()
+        assert node.status().snapshot.index == _index_of(file)
+
+
+def _write(node, count):
+    with node.client(DEADLINE) as client:
+        for _ in range(count):
+            client.kv.put("key", "value")
+
+
+def _index_of(file):
+    return load(file).header.index
