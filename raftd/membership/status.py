@@ -60,6 +60,8 @@ def _step_of_change(
         why = f"the change cannot be finished yet: {in_text(blocked.values())}"
         return why, _either(repairs(blocked), undo), blocked
     waits = planned.waits_for()
+    if not waits and phase == "preparing" and facts.leader in facts.differing:
+        return "", "", ()  # The leader counts other members than this node does.
     if not waits or phase in ("entering", "leaving", "aborting"):
         advice = {
             "preparing": "the change is about to begin; wait for it",
