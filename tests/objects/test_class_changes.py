@@ -65,9 +65,10 @@ ROWS = {
         "Flag: members get other values",
     ],
     "a field has another type": ["dataclass: a type changes", "pydantic model: a type changes"],
-    # These two have tests of their own below.
+    # These three have tests of their own below.
     "it gains or loses its hash": [],
     "`compare=` or `hash=` of a field changes": [],
+    "`init=` of a field changes": [],
     "a member of an enum is added": ["Enum: a member is added"],
     "a member of an enum is removed": ["StrEnum: a member is removed"],
     "a member of an `IntEnum`": ["IntEnum: members get other values"],
@@ -781,3 +782,15 @@ def test_a_dataclass_cannot_become_one_of_pydantic_or_cease_to_be(step, text):
     node = Cluster(old).nodes[0]
     with pytest.raises(Refused, match=rf"Job\.a is {text} validated by pydantic"):
         node.start(Program(new), node.checkpoint())
+
+
+@pytest.mark.parametrize("init", [True, False])
+def test_a_field_cannot_change_whether_replace_resets_it(init):
+    item = "@raftd.storable\n@dataclasses.dataclass\nclass Item: a: int = dataclasses.field(%s)\n"
+    before, after = (
+        kinds.HEAD + item % f"default=0, init={each}" + places.source("list")
+        for each in (init, not init)
+    )
+    node = Cluster(before).nodes[0]
+    with pytest.raises(Refused, match=f"give it init={init}"):
+        node.start(Program(after), node.checkpoint())

@@ -325,8 +325,9 @@ def _reproduce(form: classes.Hooks, data: bytes, version: int, where: str) -> st
     if Counter(again) != Counter(before):
         return (
             f"encode= and decode= of {form.name} have changed: they turn {before:.200}"
-            f" {where} into {again or 'no value':.200}; restore them, and declare the new"
-            f" ones after them with raftd.storable(version={len(form.versions) + 1})"
+            f" {where} into {again or 'no value':.200}; make them store the former data,"
+            " without any new attribute, and declare the new ones after them with"
+            f" raftd.storable(version={len(form.versions) + 1})"
         )
     return ""
 

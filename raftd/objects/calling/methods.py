@@ -21,13 +21,13 @@ from typing import (
 
 from raftd.objects.calling.local import place_of
 from raftd.objects.format.calls import MethodSpec, ObjectCall, join
-from raftd.objects.format.features import applying
+from raftd.objects.format.features import applying, using
 from raftd.objects.format.listing import Part
 from raftd.objects.format.signatures import mismatch, signature_of, signature_text
-from raftd.objects.state.base import Place, Scope, Stateful
+from raftd.objects.state.base import Place, Scope, Stateful, in_call
 from raftd.objects.state.link import ObjectRoute, Procedure
 from raftd.objects.state.private import copy_containers
-from raftd.objects.state.runner import listing_at, read_here
+from raftd.objects.state.runner import listing_at, read_before_call, read_here
 from raftd.objects.state.views import RowView
 from raftwire.limits import KEY_BYTES_MAX
 
@@ -296,6 +296,13 @@ class ReadOnlyMethod(Method[P, R]):
         spec, (state, path) = self._raftd_spec, place_of(instance)
         if state.link.remote:
             return self.blocking(bound, args, kwargs)
+        if applying.version and (copy := in_call(instance)) is not None:
+            if not self._copies:
+                # A listener may hand the result to a thread, which must not get a lazy list.
+                with using(replace(applying.features, reads_lazily=False)):
+                    return self._nested(copy, args, kwargs)
+            read = functools.partial(read_here, state, self._detached, instance, *args, **kwargs)
+            return read_before_call(state, join(path, spec.name), read)
         if spec.listing and not args and not kwargs:
             found = listing_at(state, join(path, "items"), spec.listing)
             if found is not None:
@@ -473,6 +480,8 @@ def iterate(collection: Any, part: Part, whole: Callable[[Any], Iterable[Any]]) 
     Args:
         whole: Returns all of them, wherever the collection is.
     """
+    if applying.version and (copy := in_call(collection)) is not None:
+        collection = copy
     binding = collection._raftd
     if type(binding) is Scope and isinstance(collection.items, RowView):
         moment = collection.items.moment()

@@ -302,6 +302,11 @@ def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
             f"{name} has hash={own.is_hashed}, so a set or a key might work on some members only;"
             f" give it hash={recorded.is_hashed}, or {_REPLACE}"
         )
+    if own.is_copied != recorded.is_copied:
+        return (
+            f"{name} has init={own.is_copied}, so dataclasses.replace would reset it on some"
+            f" members only; give it init={recorded.is_copied}, and add another field"
+        )
     if schema.family not in RECORDS:
         if (own.is_fixed or recorded.is_fixed) and own.first != recorded.first:
             return (

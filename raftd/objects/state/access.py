@@ -10,17 +10,18 @@ too.
 import logging
 import threading
 from collections.abc import Callable
+from dataclasses import replace
 from functools import lru_cache, partial, wraps
 from typing import Any, Final
 
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import is_scalar
-from raftd.objects.format.features import applying
+from raftd.objects.format.features import applying, using
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.tables import OBJECT
 from raftd.objects.state import aliases, caches, private, publish
 from raftd.objects.state.attributes import Attributes
-from raftd.objects.state.base import Place, Scope, Stateful, attributes_of, dict_of, layout
+from raftd.objects.state.base import Place, Scope, Stateful, attributes_of, dict_of, in_call, layout
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.visits import (
     LARGE_ITEMS,
@@ -328,12 +329,20 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
     state, path = place
     table = state.tables.get(path)
     row = None if table is None else table.rows.get(name)
-    if applying.version and (copy := _working_copy(instance, state)) is not None:
-        is_new = row is None and name in copy._raftd.assigned
+    if applying.version and (copy := _working_copy(instance)) is not None:
+        # A nested object stays the program's, which may pass it to a task, unless it was replaced.
+        nested = applying.transaction.copies.get(join(path, name))
+        is_new = name in copy._raftd.assigned and (
+            nested is None or attributes_of(copy).get(name) is not nested
+        )
         if is_new or (row is not None and not row.startswith(OBJECT)):
             return getattr(copy, name) if fetch is _own else vars(copy)[name]
         if row is None and not is_scalar(own := attributes_of(instance).get(name)):
             _note_use_by_callback(instance, state, (path, name), own)
+        if name in layout(type(instance)).caches:
+            # Reads share its value, so it must not come from a call that may still fail.
+            with using(replace(applying.features, follows_references=False)):
+                return fetch(instance, name)
     if row is None:
         if watch := _watch_of(instance, state, (path, name)):
             return watch.get(instance, (path, name), fetch)
@@ -366,7 +375,7 @@ def _attributes(instance: Stateful, state: State, path: str) -> dict[str, Any]:
         return own
     if watch is not None and watch._state is state:
         names = partial(watch.names, path, own)
-    elif applying.version and _working_copy(instance, state) is not None:
+    elif applying.version and _working_copy(instance) is not None:
         names = partial(list, own)
     else:
         state.handed_out.update((path, name) for name in list(own) if state.row(join(path, name)))
@@ -418,7 +427,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         return False
     state, path = place
     is_stored = state.row(join(path, name)) is not None
-    if applying.version and (copy := _working_copy(instance, state)) is not None:
+    if applying.version and (copy := _working_copy(instance)) is not None:
         if is_stored or name[0] != "_":
             setattr(copy, name, *value) if value else delattr(copy, name)
             return True
@@ -437,11 +446,8 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
     return False
 
 
-def _working_copy(instance: Stateful, state: State) -> Any:
-    transaction = applying.transaction
-    if transaction is None or transaction.state is not state or _current.watch is not None:
-        return None
-    return transaction.stand_in(instance) if applying.features.follows_references else None
+def _working_copy(instance: Stateful) -> Any:
+    return in_call(instance) if _current.watch is None else None
 
 
 def _watch_of(instance: Stateful, state: State, key: Attribute) -> Watch | None:

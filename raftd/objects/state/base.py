@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 from raftd.objects.format.calls import MethodSpec, join
 from raftd.objects.format.codec import ItemView
+from raftd.objects.format.features import applying
 from raftd.objects.format.listing import Listing
 from raftd.objects.format.tables import DICT, LIST, OBJECT, STAMP, ReadOnlyDraft
 from raftd.objects.state.state import State
@@ -68,6 +69,14 @@ def is_built_in(kind: type[Stateful]) -> bool:
     return BUILT_IN.get(kind._raftd_marker) is kind
 
 
+def in_call(instance: Stateful) -> Any:
+    """Return the working copy of a program's object that a method has reached; else None."""
+    transaction = applying.transaction
+    if transaction is None or transaction.state.reader == get_ident():
+        return None
+    return transaction.stand_in(instance) if applying.features.follows_references else None
+
+
 class ItemTable:
     """Declares that an attribute is a dict or a list that is stored item by item.
 
@@ -94,6 +103,8 @@ class ItemTable:
         place = instance._raftd
         if not isinstance(place, Place):
             raise AttributeError(self._name)
+        if applying.version and (copy := in_call(instance)) is not None:
+            return getattr(copy, self._name)
         state, path = place.state, join(place.path, self._name)
         state.link.require_sound()
         with state.lock:

@@ -1,8 +1,10 @@
 """Runs calls and reads on a state, in the same way with and without a node."""
 
 import decimal
+import logging
 from collections.abc import Callable
 from dataclasses import replace
+from functools import lru_cache
 from threading import get_ident
 from typing import Any, Final
 
@@ -204,6 +206,32 @@ def read_here(
             return result.copy() if isinstance(result, RowView) else result
         finally:
             state.reader, applying.schemas = outer, outer_schemas
+
+
+def read_before_call(state: State, name: str, read: Callable[[], Any]) -> Any:
+    """Run a read-only method for a callback of the running call, as a linearizable read.
+
+    On the working copy its caches would be stored, and only some members may have the callback.
+    """
+    _warn_of_former_state(applying.transaction.where(name))
+    with state.lock:
+        outer = applying.version, applying.transaction
+        applying.version, applying.transaction = 0, None  # The decoded values are the program's.
+        try:
+            restore(state)
+        finally:
+            applying.version, applying.transaction = outer
+        with Watch(state, is_fresh=True):
+            return read()
+
+
+@lru_cache(1024)
+def _warn_of_former_state(where: str) -> None:
+    logging.getLogger("raftd").warning(
+        "a callback of a replicated method calls the read-only method %s, which sees the state"
+        " before that call; to see its changes, pass the result to the callback instead",
+        where,
+    )
 
 
 def listing_at(state: State, path: str, part: Part, *, lazy: bool = False) -> Listing | None:
