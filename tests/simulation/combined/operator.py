@@ -313,7 +313,8 @@ class Operator(Mechanism):
 
     def _drill_after_done(self):
         run, world, conf = self.run, self.world, self._conf()
-        if not self._undisturbed() or conf.marked or self._plan() is not None:
+        # After an answer during `before_storm`, the next change may need the learners as voters.
+        if not self._undisturbed() or conf.marked or self.is_in_force():
             return
         removed = frozenset().union(*(old.members() for old in world.checker.confs))
         world.deleted |= removed - conf.members()
