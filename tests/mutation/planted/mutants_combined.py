@@ -10,8 +10,8 @@ _WITNESSES = "raftd.duties.witnesses:Witnesses"
 _SERVICE = "raftd.service.handlers.membership:MembershipService"
 
 
-def _test(name):
-    return {"test": f"tests/simulation/test_final_answers.py::test_{name}"}
+def _test(name, file="final_answers"):
+    return {"test": f"tests/simulation/test_{file}.py::test_{name}"}
 
 
 def _with(*mechanisms):
@@ -195,9 +195,9 @@ plant(
 plant(
     "combined-lease-of-former-voters",
     "a read lease outlives the configuration that granted it",
-    "I11",
+    "test",  # Random seeds rarely combine the right timeouts, change and cut.
     ("raft.core:Raft._configuration_changed", "self.read_only.expire_lease()", "pass"),
-    needs=_with("operator", "read_leases"),
+    needs=_test("a_read_lease_ends_with_the_voters_that_granted_it", "combined"),
 )
 plant(
     "combined-dropped-tail-forgotten",
