@@ -1,11 +1,14 @@
 """Reads of the program's object by a closure, during a call."""
 
+import json
 from collections import defaultdict
 from functools import cached_property
 
 import pytest
 
 import raftd
+from raftd.objects.state import copies
+from tests.objects.changes import callbacks
 
 
 class Shop(raftd.Replicated):
@@ -58,10 +61,50 @@ def test_a_replaced_collection_is_the_new_one(member):
     assert member(Shop, 4).call("run", change, "list(self.stock)") == ["z"]
 
 
-def test_a_change_of_an_item_is_stored(member):
-    one = member(Shop, 4)
-    one.call("run", "", "self.stock['a'].append(1)")
-    assert one.root.stock["a"] == [1]
+@pytest.mark.parametrize("change", ["", "self.stock['a']"])
+def test_a_change_of_an_item_stays_in_the_copy_and_warns(member, monkeypatch, change):
+    one, warned = member(Shop, 4), []
+    monkeypatch.setattr(copies, "_warn_of_change", warned.append)
+    one.call("run", change, "self.stock['a'].append(1)")
+    assert (one.root.stock["a"], warned) == ([], ["Shop.stock.items"])
+
+
+def test_an_item_that_is_passed_to_the_callback_is_stored(member, monkeypatch):
+    one, warned = member(Shop, 4), []
+    monkeypatch.setattr(copies, "_warn_of_change", warned.append)
+    one.root._add = lambda item: item.append({len(one.root.stock["a"])})
+    one.call("run", "self._add(self.stock['a'])", "self.stock.copy()")
+    assert (one.call("run", "", "self.stock['a']"), warned) == ([{0}], [])
+
+
+def test_a_listener_may_keep_all_items(member):
+    one, kept = member(Shop, 4), []
+    one.root._callback = lambda _: kept.append([one.root.stock.items, one.root.jobs.items])
+    one.call("run", FILL, "")
+    one.call("stock.set", "c", 1)
+    assert json.dumps(kept) == '[[{"a": [], "b": 2}, [3]]]'
+
+
+@pytest.mark.parametrize("change", ["held.append(1)", "self.stock['b'] = 1", "self.stock.clear()"])
+def test_all_items_are_copied_once_for_each_change(member, change):
+    read = "self._callback('self.stock.items')"
+    steps = "held = self.stock['a']", f"assert {read} is {read}", change
+    member(Shop, 4).call("run", "; ".join([*steps, f"assert {read} == self.stock.copy()"]), "0")
+
+
+def test_a_cached_property_that_was_stored_is_not_stored_again(member):
+    one, other = member(Shop, 4), member(Shop, 4)
+    other.root._callback = lambda _: 5
+    for each in one, other:
+        each.call("run", "self.total", "5")
+        assert each.call("run", f"{FILL}; del self.total", "self.total") == 5
+    assert one.digest == other.digest
+
+
+@pytest.mark.usefixtures("declared")
+def test_random_calls():
+    for seed in range(20):
+        callbacks.run(seed)
 
 
 def test_a_read_only_method_sees_no_trace_and_stores_none(member):

@@ -300,7 +300,7 @@ class ReadOnlyMethod(Method[P, R]):
             if not self._copies:
                 # A listener may hand the result to a thread, which must not get a lazy list.
                 with using(replace(applying.features, reads_lazily=False)):
-                    return self._nested(copy, args, kwargs)
+                    return self._nested(applying.transaction.for_callback(copy), args, kwargs)
             read = functools.partial(read_here, state, self._detached, instance, *args, **kwargs)
             return read_before_call(state, join(path, spec.name), read)
         if spec.listing and not args and not kwargs:
@@ -481,7 +481,7 @@ def iterate(collection: Any, part: Part, whole: Callable[[Any], Iterable[Any]]) 
         whole: Returns all of them, wherever the collection is.
     """
     if applying.version and (copy := in_call(collection)) is not None:
-        collection = copy
+        collection = applying.transaction.for_callback(copy)
     binding = collection._raftd
     if type(binding) is Scope and isinstance(collection.items, RowView):
         moment = collection.items.moment()

@@ -18,7 +18,7 @@ from raftd.objects.format.calls import join
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.format.features import applying, using
 from raftd.objects.format.placeholders import hand_over
-from raftd.objects.format.tables import OBJECT
+from raftd.objects.format.tables import DICT, LIST, OBJECT
 from raftd.objects.state import aliases, caches, private, publish
 from raftd.objects.state.attributes import Attributes
 from raftd.objects.state.base import Place, Scope, Stateful, attributes_of, dict_of, in_call, layout
@@ -335,7 +335,10 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
         is_new = name in copy._raftd.assigned and (
             nested is None or attributes_of(copy).get(name) is not nested
         )
-        if is_new or (row is not None and not row.startswith(OBJECT)):
+        if is_new or (row is not None and not row.startswith((OBJECT, DICT, LIST))):
+            if name in layout(type(instance)).caches and name not in attributes_of(copy):
+                # The working copy would store it, on the members that have this callback.
+                return getattr(type(instance), name).func(instance)
             return getattr(copy, name) if fetch is _own else vars(copy)[name]
         if row is None and not is_scalar(own := attributes_of(instance).get(name)):
             _note_use_by_callback(instance, state, (path, name), own)

@@ -103,8 +103,10 @@ class ItemTable:
         place = instance._raftd
         if not isinstance(place, Place):
             raise AttributeError(self._name)
+        frozen = FrozenItems if self.marker == DICT else FrozenList
         if applying.version and (copy := in_call(instance)) is not None:
-            return getattr(copy, self._name)
+            items = getattr(applying.transaction.for_callback(copy), self._name)
+            return items._copies.whole(items, frozen) if isinstance(items, RowView) else items
         state, path = place.state, join(place.path, self._name)
         state.link.require_sound()
         with state.lock:
@@ -121,7 +123,7 @@ class ItemTable:
                 items = Items(listing.value()) if self.marker == DICT else listing.value()
                 return dict_of(instance).setdefault(self._name, items)
             table.snapshot = listing  # The next change of the table removes this.
-        snapshot = (FrozenItems if self.marker == DICT else FrozenList)(listing.value())
+        snapshot = frozen(listing.value())
         with state.lock:
             if table.snapshot is listing:
                 table.snapshot = snapshot

@@ -171,6 +171,8 @@ def run_once(transaction: ObjectTransaction, command: Command) -> bytes:
             transaction.needs_classes = applying.features.records_schemas
             hand_over((command.args, command.kwargs))
         result = method(transaction.working_copy(path), *command.args, **command.kwargs)
+        if transaction.item_copies:
+            transaction.item_copies.warn_of_changes()
         applying.version = outer
         encoded = encode_result(result, f"the result of {command.name}")
         # The method may have reached the objects around its own, through a private attribute.

@@ -25,6 +25,7 @@ from raftd.objects.state.base import (
     layout,
 )
 from raftd.objects.state.captured import Originals
+from raftd.objects.state.copies import ItemCopies
 from raftd.objects.state.lazy import Loan
 from raftd.objects.state.state import State
 from raftd.objects.state.views import RowView
@@ -45,6 +46,7 @@ class ObjectTransaction:
 
     needs_classes = False
     originals: Originals | None = None
+    item_copies: ItemCopies | None = None
 
     def __init__(self, state: State, revision: int) -> None:
         self.state = state
@@ -196,6 +198,11 @@ class ObjectTransaction:
         if instance._raftd.path not in self.copies:
             self.working_copy("")
         return self.working_copy(instance._raftd.path)
+
+    def for_callback(self, working_copy: Stateful) -> Stateful:
+        """Return a collection from which a callback reads copies of the present items."""
+        self.item_copies = self.item_copies or ItemCopies()
+        return self.item_copies.reader(working_copy)
 
     def release(self) -> None:
         """Break the reference cycle with the working copy, so that both are freed at once."""

@@ -1,6 +1,7 @@
 """Dicts and lists whose items are rows of a table, decoded only when they are used."""
 
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, MutableSequence
+from functools import partial
 from typing import Any, Final, NoReturn
 from weakref import WeakSet
 
@@ -44,7 +45,7 @@ class RowView(ItemView):
         stamp: Returns a stamp that is greater than all before it.
     """
 
-    __slots__ = ("_moments", "_mutable", "_stamp", "_string_keys", "_where", "draft")
+    __slots__ = ("_copies", "_moments", "_mutable", "_stamp", "_string_keys", "_where", "draft")
 
     _prefix_bytes = 0
 
@@ -58,6 +59,14 @@ class RowView(ItemView):
         # Lists and dicts that the method holds, and may change in place until it returns.
         self._mutable: dict[str, Any] = {}
         self._moments: WeakSet[Moment] | None = None
+        self._copies: Any = None
+
+    def lending(self, copies: Any) -> "RowView":
+        """Return a view for reading the same items, which it gets from an `ItemCopies`."""
+        view = type(self)(self.draft, self._where, self._stamp, self._string_keys)
+        self._moments = WeakSet() if self._moments is None else self._moments
+        view._copies, view._moments, view._mutable = copies, self._moments, self._mutable
+        return view
 
     def moment(self) -> Moment:
         """Return the present items, which later changes of the view do not alter."""
@@ -78,7 +87,10 @@ class RowView(ItemView):
 
     def _read(self, key: str, row: bytes) -> Any:
         if key in self._mutable:
-            return self._mutable[key]
+            value = self._mutable[key]
+            return self._copies.of_value(self._where, value) if self._copies else value
+        if self._copies:
+            return self._copies.make(self._where, partial(self._decode, row))
         value = decode(row[self._prefix_bytes :])
         if not is_scalar(value):
             self._mutable[key] = hand_over(value)

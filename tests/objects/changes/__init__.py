@@ -6,6 +6,7 @@ cluster.py  three members with their own code, and the checks of a node that pro
 run.py      one combination and seed: calls, upgrades, rollbacks, restarts and snapshots
 reach.py    the ways around the log to a member's own copy, and the cost of a first item
 caches.py   the usual private caches under reads, calls, restarts and snapshots
+callbacks.py  closures and listeners that read the object during random calls
 missing.py  nested values that a member without their classes keeps or moves
 
 It uses only what release 0.3.0 has too, so that it can be shown to find that release's faults.

@@ -44,7 +44,7 @@ class Root(raftd.Replicated):
         global ROOT
         ROOT = self
         self.number, self.items, self.box, self.part = 0, [], Box([]), Part()
-        self.lists, self.stock = collections.defaultdict(list), raftd.ReplicatedDict()
+        self.lists, self.stock = collections.defaultdict(list), raftd.ReplicatedDict({{"b": []}})
         self._number, self._items, self._stored = 0, [], []
         self._lists, self._seats = collections.defaultdict(list), Seats()
         self._counts = collections.defaultdict(lambda: collections.defaultdict(lambda: 0))
@@ -116,6 +116,8 @@ _CHANGES = (
     "self.part.items.append(1)",
     "self.lists['missing']",
     "self.stock['a'] = 1",
+    "self.stock['b'].append(1)",
+    "self.stock.values()[0].append(1)",
     "self._stored.append(1)",
     "self._stored = [2]",
     "self.__dict__['items'].append(1)",
@@ -181,8 +183,9 @@ def _started(route, change):
 
 def _in_a_call(route, change):
     """A change is acknowledged and stored, or refused; or a warning says that it is not stored."""
-    with suppress(AttributeError):  # It warns once in a process.
+    with suppress(AttributeError, KeyError):  # It warns once in a process.
         sys.modules["raftd.objects.state.private"].warn_of_guess.cache_clear()
+        sys.modules["raftd.objects.state.copies"]._warn_of_change.cache_clear()
     with _warnings() as warnings:
         cluster, node = _started(route, change)
         before = node.root.peek()
@@ -198,7 +201,8 @@ def _in_a_call(route, change):
     node.start(node.program, node.checkpoint())
     name = change.split(".")[1].split()[0].split("[")[0]
     is_told = name not in ("_stored", name.lstrip("_")) and any(name in each for each in warnings)
-    is_told |= route in _CAPTURED.values() and "not the stored one" in str(warnings)
+    is_copy = route in _CAPTURED.values() or name == "stock"
+    is_told |= is_copy and "not the stored one" in str(warnings)
     if node.root.peek() == before and not is_told:
         raise Wrong("an acknowledged change is gone after a restart")
 
