@@ -273,6 +273,8 @@ class EtcdCall(Caller):
             try:
                 # The coroutine is made here: a task can end before it has begun.
                 await self._service.rounds.run(work(*arguments), self.account)
+            except asyncio.CancelledError:
+                pass  # Nobody awaits the task. It would keep the traceback, which leads back to it.
             except Exception as error:
                 self.fail(error)
 

@@ -134,6 +134,7 @@ class PeerSession(Session):
 
     def lost(self) -> None:
         """Handle the end of the connection."""
+        self._handlers.clear()  # They refer to this object, which holds the connection's buffers.
         self._peers.lost(self._peer_id, self._connection)
 
 

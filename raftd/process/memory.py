@@ -12,6 +12,7 @@ import ctypes
 import gc
 from asyncio import sslproto
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -81,4 +82,9 @@ def release_regularly(loop: asyncio.AbstractEventLoop) -> None:
 def _call_glibc(name: str, *arguments: int) -> None:
     """Call a function of glibc; do nothing with a C library that lacks it."""
     with contextlib.suppress(OSError, AttributeError):
-        getattr(ctypes.CDLL(None), name)(*arguments)
+        getattr(_c_library(), name)(*arguments)
+
+
+@cache  # Each one has a class of its own, which only the garbage collector frees.
+def _c_library() -> ctypes.CDLL:
+    return ctypes.CDLL(None)

@@ -52,6 +52,14 @@ class Account:
         return max(0.0, self._free_at - clock()) if self.limited else 0.0
 
 
+def _throw(work: Coroutine[Any, Any, Any], errors: list[BaseException]) -> Any:
+    """Raise an error in ``work``, and keep no reference to it in the frames of its traceback.
+
+    That cycle would hold a cancelled request's connection until the garbage collector runs.
+    """
+    return work.throw(errors.pop())
+
+
 class Rounds:
     """Serves clients in turn, for `ROUND_SECONDS` in each round of the event loop."""
 
@@ -144,7 +152,7 @@ class Rounds:
             try:
                 yield from self._wait_for_turn(account).__await__()
             except BaseException as error:
-                step = partial(work.throw, error)
+                step = partial(_throw, work, [error])
             try:
                 waits_for = self.measured(step, account)
             except StopIteration as done:
@@ -153,4 +161,4 @@ class Rounds:
             try:
                 step = partial(work.send, (yield waits_for))
             except BaseException as error:
-                step = partial(work.throw, error)
+                step = partial(_throw, work, [error])

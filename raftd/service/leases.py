@@ -71,22 +71,21 @@ class LeaseRequest:
 
     def _in_turn(self, step: Callable[..., None], *arguments: object) -> None:
         """Run a step in the caller's next turn, which is never inside a turn of the Raft loop."""
+        self._service.rounds.later(partial(self._run, partial(step, *arguments)))
+
+    def _run(self, step: Callable[[], None]) -> None:
+        if self.done.done():
+            return
         rounds, account = self._service.rounds, self._caller.account
-
-        def run() -> None:
-            if self.done.done():
-                return
-            if pause := account.pause():
-                rounds.later(run, pause)
-                return
-            try:
-                rounds.measured(partial(step, *arguments), account)
-            except AdminError as error:
-                self._answer(error)
-            except Exception as error:
-                self._answer(self._service.internal_error(error))
-
-        rounds.later(run)
+        if pause := account.pause():
+            rounds.later(partial(self._run, step), pause)
+            return
+        try:
+            rounds.measured(step, account)
+        except AdminError as error:
+            self._answer(error)
+        except Exception as error:
+            self._answer(self._service.internal_error(error))
 
     def _confirmed(self, term: int, read: int | AdminError) -> None:
         member, wanted = self._service.member, self._request.leases

@@ -232,6 +232,7 @@ class Service(Relaying):
             refused = error if isinstance(error, AdminError) else error_of(error)
             code = str(refused.code)
             caller.request_failed(request.id, refused)
+            del refused  # Its traceback has this frame: a cycle that would hold the connection.
         except Exception as error:
             code = str(Code.INTERNAL)
             caller.request_failed(request.id, self.internal_error(error))

@@ -302,6 +302,7 @@ class Dialer(asyncio.Protocol):
             self._security.forget(self._admission)
         self._writable.set()
         self.flow.close()
+        self.on_damaged = lambda offset, marker: None  # It refers to this object.
         if not self.accepted.done():
             self.accepted.set_exception(self._unanswered(exc))
             # Mark the exception as retrieved: the caller may have timed out.

@@ -91,6 +91,7 @@ class Flow:
             self._timer.cancel()
             self._end_patience()
         self.on_progress = self.on_window = _nothing
+        self._set_patient = lambda patient: None  # It refers to the connection.
 
 
 def _nothing() -> None:

@@ -237,7 +237,8 @@ class Http1(asyncio.Protocol):
         self._resumed_writing.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        # The parser and this object refer to each other, so a body would wait for the collector.
+        # The parser refers to this object, so the TLS buffers would wait for the collector.
+        self._parser = httptools.HttpRequestParser(None)
         self._request = self._upgrading = None
         self._waiting.clear()
         for work in (self._answering, self._pending):
