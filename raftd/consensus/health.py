@@ -385,7 +385,7 @@ def election_waits(incomplete: list[int], awaited: list[int], advice: str = _STA
         in_lines(
             "no leader is elected",
             *(f"node {voter} {INCOMPLETE}" for voter in incomplete),
-            *(f"the only copy may be on node {voter}" for voter in awaited),
+            "the only copy may be on " + ", ".join(f"node {voter}" for voter in awaited),
         ),
         advice,
     )
