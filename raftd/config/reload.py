@@ -25,6 +25,13 @@ class Cluster(Protocol):
         """Wait at most ``seconds`` until the settings that this node proposes have an outcome."""
 
 
+async def _wait_until(event: asyncio.Event | None, end: float) -> None:
+    if event is not None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(end):
+                await event.wait()
+
+
 class Reloader:
     def __init__(self, config: DaemonConfig, log: Log) -> None:
         self._config = config
@@ -46,14 +53,16 @@ class Reloader:
     async def reload_and_wait(self, seconds: float) -> Adopted:
         """Like `reload`, but wait up to ``seconds`` for the check and the cluster-wide settings."""
         before = self._in_force()
-        adopted = self.reload()
-        checked, end = self._checked, asyncio.get_running_loop().time() + seconds
+        end = asyncio.get_running_loop().time() + seconds
+        try:
+            adopted = self.reload()
+        except ConfigError:
+            await _wait_until(self._checked, end)
+            raise
+        checked = self._checked
         if self.cluster:
             await self.cluster.settle(seconds)
-        if checked is not None:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(end):
-                    await checked.wait()
+        await _wait_until(checked, end)
         changed = [
             key
             for key, value in self._in_force().items()

@@ -148,3 +148,20 @@ def test_a_reload_during_the_start_waits_for_it():
         wait_for("the start", lambda: node.status() or not node.running)
         assert node.running
         wait_for("the reload", lambda: '"settings reloaded"' in node.log_path.read_text())
+
+
+def test_a_refused_reload_is_answered_after_the_check():
+    with Cluster(1) as cluster:
+        node, file = cluster[1], cluster.folder / "raftd.toml"
+        file.touch()
+        node.arguments += ["--config", str(file)]
+        node.customize(
+            "import time\nfrom raftd.next_start import NextStart\ncheck = NextStart._check\n"
+            "NextStart._check = lambda *arguments: time.sleep(0.3) or check(*arguments)\n"
+        )
+        cluster.start()
+        file.write_text("[limits]\nmax_clients = 'many'")
+        with node.client(DEADLINE) as client:
+            with pytest.raises(AdminError, match="max_clients"):
+                client.reload()
+            assert client.status().settings_problems
