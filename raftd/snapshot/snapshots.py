@@ -54,9 +54,9 @@ class Snapshots:
         files.on_undeletable = lambda error: node.log.warning(
             "old snapshot not deleted", reason=str(error)
         )
-        files.prune()  # A crash may have come first, or the limit is lower now.
-        # Until `_is_own` can tell, so that a file of a lost database postpones no periodic one.
+        # Until `_is_own` can tell: a lost database's file must not displace or postpone our own.
         files.is_own = lambda file: file.header.index <= self._applier.index
+        files.prune()  # A crash may have come first, or the limit is lower now.
         self._maker = SnapshotMaker(node, replica, files, threads)
         self._maker.count_earlier_runs(inherited)
         self._sender = Sender(node, files, witnesses, dial, threads)

@@ -84,6 +84,22 @@ def test_a_file_above_the_applied_index_does_not_postpone_periodic_snapshots():
         assert max(files_in(lost), key=_index_of).name in {f.name for f in files_in(node.data_dir)}
 
 
+def test_a_file_above_the_applied_index_does_not_displace_the_own_one_at_a_start():
+    with Incident(1, "--snapshot-keep", "1", suspects=()) as cluster:
+        cluster.start()
+        node = cluster[1]
+        _write(node, 30)
+        raftctl("snapshot", "create", node=node)
+        node.terminate()
+        lost = node.data_dir.rename(cluster.folder / "lost")
+        cluster.start()
+        raftctl("snapshot", "create", node=node)
+        node.terminate()
+        shutil.copytree(lost / "snapshots", node.data_dir / "snapshots", dirs_exist_ok=True)
+        cluster.start()
+        assert len(files_in(node.data_dir)) == 2
+
+
 def test_a_received_file_is_recognized_after_a_long_log():
     with Incident(suspects=()) as cluster:
         cluster.start()
