@@ -63,16 +63,11 @@ def default_of(option: Option) -> str:
     return code(str(shown).lower() if isinstance(shown, bool) else shown)
 
 
-def metric_names() -> dict[str, str]:
-    """Return the names and descriptions of raftd's own metrics."""
-    return {name: text for name, text in TEXTS.items() if name.startswith("raftd_")}
-
-
 def metrics(_level: int) -> Iterator[str]:
     """Yield the table of metrics."""
     rows = [
         (code(name), ", ".join(map(code, _LABELS[name])), prose(text))
-        for name, text in metric_names().items()
+        for name, text in TEXTS.items()
     ]
     yield table(("Metric", "Labels", "Meaning"), rows)
 
