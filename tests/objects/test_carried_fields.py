@@ -206,3 +206,19 @@ def test_the_class_shows_no_further_field():
     child = dataclasses.make_dataclass("Child", ["c"], bases=(job,), frozen=True)
     assert (dataclasses.asdict(value), list(value.__dataclass_fields__)) == ({"a": 1}, ["a"])
     assert dataclasses.asdict(dataclasses.replace(child(1, 2), c=3)) == {"a": 1, "c": 3}
+
+
+@pytest.mark.parametrize(
+    ("code", "stops"),
+    [
+        ("Job(**usual.model_dump())", True),
+        ("Job(**dict(usual))", True),
+        ("Plan(**Plan(jobs=[usual]).model_dump())", True),
+        ("usual.model_copy(update=usual.model_dump(exclude_unset=True))", False),
+        ("Plan(jobs=[usual, Job(a=2)])", False),
+    ],
+)
+def test_a_member_stops_where_the_others_would_store_a_default_as_set(code, stops):
+    cluster, run = rolled_back(_MODEL, body=_PLAN)
+    run(f"self.put('new', {code})")
+    assert ("the field Job.b" in cluster.nodes[2].failure) == stops

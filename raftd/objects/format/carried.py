@@ -194,11 +194,15 @@ def _initializing(original: Any) -> Callable[..., None]:
 # --- listings -----------------------------------------------------------------------------------
 
 
-def _count_listing(instance: Any, step: int) -> None:
+def _count_listing(instance: Any, step: int, *, is_revalidated: bool = False) -> None:
     if applying.version and applying.transaction is not None:
-        listed, name = applying.transaction.listed, classes.BY_TYPE[type(instance)].name
-        for field in carried_by(instance).unusual:
-            listed[name, field] = listed.get((name, field), 0) + step
+        listed, form = applying.transaction.listed, classes.BY_TYPE[type(instance)]
+        fields = carried_by(instance).unusual
+        if isinstance(form, classes.Model) and not is_revalidated:
+            # Where the listing has a default, a model that is built from it counts that as set.
+            fields |= {name for name in carried_by(instance).values if name[:1] != "_"}
+        for field in fields:
+            listed[form.name, field] = listed.get((form.name, field), 0) + step
 
 
 def is_listed(name: str, field: str) -> bool:
@@ -254,7 +258,7 @@ def _count_parts(value: Any, holder: type | None) -> None:
     """Count a listing of each instance in a value that is dumped, or validated by ``holder``."""
     form = classes.BY_TYPE.get(type(value))
     if isinstance(form, classes.Record) and (holder is None or _is_rebuilt(type(value), holder)):
-        _count_listing(value, 1)
+        _count_listing(value, 1, is_revalidated=holder is not None)
         value = form.write(value)
     if issubclass(type(value), (dict, list, tuple, set, frozenset)):
         for item in (*value, *value.values()) if isinstance(value, dict) else value:
