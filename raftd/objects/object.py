@@ -19,6 +19,7 @@ from raftd.objects.state.base import (
     attributes_of,
     built_in,
     dict_of,
+    in_call,
     layout,
 )
 
@@ -100,7 +101,8 @@ class Replicated(StateMachineMethods):
             if type(binding) is Place and not vars(binding.state):
                 object.__setattr__(self, name, value)  # ``copy`` or ``pickle`` is filling a slot.
                 return
-            if isinstance(value, Stateful) and dict_of(self).get(name) is value:
+            is_same = isinstance(value, Stateful) and dict_of(self).get(name) is value
+            if is_same and in_call(self) is None:
                 return  # As in ``shop.tags |= {"new"}``, which has made its call by now.
             if access.intercept(self, name, value):
                 return

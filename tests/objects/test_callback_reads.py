@@ -7,7 +7,7 @@ from functools import cached_property
 import pytest
 
 import raftd
-from raftd.objects.state import copies
+from raftd.objects.state import copies, publish
 from tests.objects.changes import callbacks
 
 
@@ -126,3 +126,35 @@ def test_a_listener_gets_an_ordinary_list(member):
     change = "self.stock.update({str(n): n for n in range(1000)})"
     code = "[type(keys) is list for keys in [self.stock.keys()] if keys]"
     assert member(Shop, 4).call("run", change, code) == [True]
+
+
+EDIT = "[item.append(1) for _, item in self.stock.items()]"
+
+
+def test_a_callback_does_not_get_the_items_that_another_has_edited(member):
+    one = member(Shop, 4)
+    assert one.call("run", f"self._callback({EDIT!r})", "dict(self.stock.items())") == {"a": []}
+
+
+def test_a_barrier_undoes_an_edit_of_listed_items(member):
+    one = member(Shop, 4)
+    one.root._callback(EDIT)
+    publish.restore(one.machine.state)
+    assert (items := one.root.stock.items) == {"a": []}
+    publish.restore(one.machine.state)
+    assert one.root.stock.items is items  # A lookup after each barrier must not decode all.
+
+
+def test_the_items_of_a_moved_collection_are_copies(member):
+    one = member(Shop, 4)
+    rotate = f"{FILL}; self.old, self.stock = self.stock, raftd.ReplicatedDict()"
+    assert one.call("run", rotate, "self.old['a'].append(1) or self.old['b']") == 2
+    assert (one.root.old, one.root.stock) == ({"a": [], "b": 2}, {})
+
+
+@pytest.mark.parametrize("change", ["", "self.stock, self.tags = self.tags, self.stock"])
+def test_a_closure_moves_collections_with_the_changes_of_the_call(member, change):
+    one = member(Shop, 4)
+    swap = "exec('self.stock, self.tags = self.tags, self.stock')"
+    one.call("run", f"{FILL}; {change}", swap)
+    assert (one.root.stock if change else one.root.tags) == {"a": [], "b": 2}

@@ -330,11 +330,12 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
     table = state.tables.get(path)
     row = None if table is None else table.rows.get(name)
     if applying.version and (copy := _working_copy(instance)) is not None:
-        # A nested object stays the program's, which may pass it to a task, unless it was replaced.
-        nested = applying.transaction.copies.get(join(path, name))
-        is_new = name in copy._raftd.assigned and (
-            nested is None or attributes_of(copy).get(name) is not nested
-        )
+        # A nested object stays the program's, which may pass it to a task, unless it is new.
+        if is_new := name in copy._raftd.assigned:
+            value = attributes_of(copy).get(name)
+            for at, nested in applying.transaction.copies.items():
+                if nested is value:
+                    return state.objects[at]
         if is_new or (row is not None and not row.startswith((OBJECT, DICT, LIST))):
             if name in layout(type(instance)).caches and name not in attributes_of(copy):
                 # The working copy would store it, on the members that have this callback.
@@ -432,6 +433,8 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
     is_stored = state.row(join(path, name)) is not None
     if applying.version and (copy := _working_copy(instance)) is not None:
         if is_stored or name[0] != "_":
+            if value and isinstance(value[0], Stateful) and in_call(value[0]) is not None:
+                value = (in_call(value[0]),)  # It moves a nested object.
             setattr(copy, name, *value) if value else delattr(copy, name)
             return True
         _note_use_by_callback(instance, state, (path, name), *value)

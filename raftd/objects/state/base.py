@@ -13,7 +13,7 @@ from raftd.objects.format.features import applying
 from raftd.objects.format.listing import Listing
 from raftd.objects.format.tables import DICT, LIST, OBJECT, STAMP, ReadOnlyDraft
 from raftd.objects.state.state import State
-from raftd.objects.state.views import DictView, FrozenItems, FrozenList, Items, ListView, RowView
+from raftd.objects.state.views import DictView, Items, ListView, RowView, freeze
 
 _Class = TypeVar("_Class", bound=type["Stateful"])
 
@@ -103,10 +103,9 @@ class ItemTable:
         place = instance._raftd
         if not isinstance(place, Place):
             raise AttributeError(self._name)
-        frozen = FrozenItems if self.marker == DICT else FrozenList
         if applying.version and (copy := in_call(instance)) is not None:
             items = getattr(applying.transaction.for_callback(copy), self._name)
-            return items._copies.whole(items, frozen) if isinstance(items, RowView) else items
+            return items._copies.whole(items) if isinstance(items, RowView) else items
         state, path = place.state, join(place.path, self._name)
         state.link.require_sound()
         with state.lock:
@@ -123,7 +122,7 @@ class ItemTable:
                 items = Items(listing.value()) if self.marker == DICT else listing.value()
                 return dict_of(instance).setdefault(self._name, items)
             table.snapshot = listing  # The next change of the table removes this.
-        snapshot = frozen(listing.value())
+        snapshot = freeze(listing.value(), lambda: state.handed_out.add((place.path, self._name)))
         with state.lock:
             if table.snapshot is listing:
                 table.snapshot = snapshot

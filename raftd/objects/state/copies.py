@@ -13,7 +13,7 @@ from typing import Any
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.state.base import Stateful, dict_of
 from raftd.objects.state.private import copy_containers
-from raftd.objects.state.views import RowView
+from raftd.objects.state.views import RowView, freeze
 from raftd.objects.state.visits import are_equal
 
 
@@ -32,13 +32,13 @@ class ItemCopies:
             dict_of(made)[name] = value.lending(self) if isinstance(value, RowView) else value
         return made
 
-    def whole(self, view: RowView, frozen: Callable[[Any], Any]) -> Any:
+    def whole(self, view: RowView) -> Any:
         """Return all items; ``d.items[key]`` in a loop must not copy them each time."""
         changes = view.draft.cleared, view.draft.writes, view._mutable
         known = self._wholes.get(view._where)
         if known is None or not are_equal(known[0], changes):
-            known = copy_containers(changes, declared=True), frozen(view.copy())
-            self._wholes[view._where] = known
+            items = freeze(view.copy(), partial(self._wholes.pop, view._where, None))
+            known = self._wholes[view._where] = copy_containers(changes, declared=True), items
         return known[1]
 
     def of_value(self, where: str, value: Any) -> Any:

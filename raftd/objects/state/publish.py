@@ -313,7 +313,9 @@ class _Update:
         state = self._state
         instance, row = state.objects[path], state.tables[path].rows.get(name)
         if row is not None:
-            if not row.startswith((OBJECT, *VIEWS)):
+            if row in VIEWS:
+                state.tables[join(path, name)].snapshot = None
+            elif not row.startswith(OBJECT):
                 self.attribute(path, name)
             return
         if (untraced := state.untraced.pop((path, name), None)) is not None:

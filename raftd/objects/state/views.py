@@ -281,6 +281,13 @@ class FrozenItems(Items):
     __setitem__ = __delitem__ = __ior__ = _refuse
     clear = pop = popitem = setdefault = update = _refuse
 
+    _on_listing: Callable[[], object] | None = None
+
+    def __call__(self) -> Iterable[tuple[str, Any]]:
+        if self._on_listing:
+            self._on_listing()
+        return self.items()
+
     def __reduce__(self) -> tuple[Any, ...]:
         return dict, (self.copy(),)
 
@@ -293,3 +300,17 @@ class FrozenList(list[Any], ItemView):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (self.copy(),)
+
+
+def freeze(items: Any, on_listing: Callable[[], object]) -> FrozenItems | FrozenList:
+    """Return all items of a collection, for a cache that makes ``d.items[key]`` cheap.
+
+    Args:
+        on_listing: Is called when ``d.items()`` hands out values that the reader may change.
+    """
+    if not isinstance(items, dict):
+        return FrozenList(items)
+    frozen = FrozenItems(items)
+    if not all(map(is_scalar, items.values())):
+        frozen._on_listing = on_listing
+    return frozen
