@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import collections
+import errno
 import random
-from contextlib import suppress
 from typing import Final
 
 from raftwire._transport._ports import ReservedPort
@@ -18,7 +18,11 @@ _HELD: Final[collections.deque[ReservedPort]] = collections.deque(maxlen=256)
 def free_port() -> int:
     """Return a loopback port that no process uses, and that no second call returns."""
     for port in random.sample(_PORTS, len(_PORTS)):
-        with suppress(OSError):
+        try:
             _HELD.append(ReservedPort(port))
+        except OSError as error:
+            if error.errno not in (errno.EADDRINUSE, errno.EACCES):  # Another port would fail too.
+                raise
+        else:
             return port
     raise OSError("no port is free on 127.0.0.1")
