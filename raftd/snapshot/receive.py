@@ -39,7 +39,11 @@ _INSTALL_SECONDS: Final = 120.0
 
 
 class Receiver:
-    """Receives snapshots, one at a time, and calls ``installed`` after each installation."""
+    """Receives snapshots, one at a time.
+
+    It calls ``received`` with the id of each complete file, and ``installed`` after each
+    installation.
+    """
 
     def __init__(
         self,
@@ -49,16 +53,15 @@ class Receiver:
         witnesses: Witnesses,
         repair: Repair,
         threads: Threads,
+        received: Callable[[str], None],
         installed: Callable[[], None],
     ) -> None:
         self._node = node
         self._replica, self._store, self._applier = replica, replica.store, replica.applier
         self._files = files
         self._witnesses, self._repair = witnesses, repair
-        self.unverified: set[str] = set()
-        """Ids of files that were received, and are not known to be of this node's state."""
         self._threads = threads
-        self._installed = installed
+        self._received, self._installed = received, installed
         self._session: SnapshotSession | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -218,7 +221,7 @@ class Receiver:
         except OSError:
             self._files.drop(manifest.id)  # The disk may be full, or the part unreadable.
             raise
-        self.unverified.add(file.id)
+        self._received(file.id)
         self._files.add(file)
         return file
 

@@ -54,8 +54,13 @@ class Snapshots:
         files.on_undeletable = lambda error: node.log.warning(
             "old snapshot not deleted", reason=str(error)
         )
-        # Until `_is_own` can tell: a lost database's file must not displace or postpone our own.
-        files.is_own = lambda file: file.header.index <= self._applier.index
+        ahead = [file for file in files.list() if file.header.index > self._applier.index]
+        self._unverified = {file.id for file in ahead}
+        """Ids of files that are not known to be of this node's state."""
+        self._applier.keeps_digests_at = tuple(file.header.index for file in ahead)
+        # They may have outlived a later database. An outvoted node's are the majority's.
+        self._ahead_at_start = frozenset(() if node.cluster.outvoted_at else self._unverified)
+        files.is_own = self._is_own
         files.prune()  # A crash may have come first, or the limit is lower now.
         self._maker = SnapshotMaker(node, replica, files, threads)
         self._maker.count_earlier_runs(inherited)
@@ -65,17 +70,17 @@ class Snapshots:
             node, replica, witnesses, files, self._maker, threads, self._is_occupied
         )
         self._receiver = Receiver(
-            node, replica, files, witnesses, self.repair, threads, self._maker.installed
+            node,
+            replica,
+            files,
+            witnesses,
+            self.repair,
+            threads,
+            self._unverified.add,
+            self._maker.installed,
         )
-        self._unverified = self._receiver.unverified
-        ahead = [file for file in files.list() if file.header.index > self._applier.index]
-        self._unverified.update(file.id for file in ahead)
-        self._applier.keeps_digests_at = tuple(file.header.index for file in ahead)
-        # They may have outlived a later database. An outvoted node's are the majority's.
-        self._ahead_at_start = frozenset(() if node.cluster.outvoted_at else self._unverified)
         self._releases: dict[int, Timer] = {}  # Of the files of interrupted repairs, by member.
         self._requests: dict[int, object] = {}  # Identifies each member's last one for a repair.
-        files.is_own = self._is_own
         self.fresh, self.send = self._maker.fresh, self._sender.send
         self.transfers = self._sender.transfers
         self._store.snapshot_provider = self._provide

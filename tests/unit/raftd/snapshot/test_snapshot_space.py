@@ -24,7 +24,7 @@ def refusal(files, free):
     node, replica = Mock(), Mock()
     node.config.min_free_disk = 100
     replica.store.kv.free_bytes.return_value = free
-    receiver = Receiver(node, replica, files, Mock(outvoted=dict), Mock(), Mock(), Mock())
+    receiver = Receiver(node, replica, files, Mock(outvoted=dict), Mock(), Mock(), Mock(), Mock())
     return receiver._admit(Mock(repairs=False), OFFERED)
 
 
@@ -66,7 +66,7 @@ def test_a_staged_snapshot_that_the_core_ignores_is_deleted(tmp_path, failed):
     async def receive():
         threads = Threads()
         parts = Replica(store, applier), files, Mock(outvoted=dict), AsyncMock(), threads
-        await Receiver(node, *parts, Mock()).start(session)
+        await Receiver(node, *parts, Mock(), Mock()).start(session)
         await threads.close()
 
     asyncio.run(receive())
