@@ -10,7 +10,7 @@ import signal
 
 import pytest
 
-from raftwire import AdminError, Client
+from raftwire import AdminError, Client, Code
 from tests.harness.processes import DEADLINE, Threads, wait_for
 from tests.harness.remote import TlsCluster
 from tests.soak.load import SHARES, Worker
@@ -83,9 +83,10 @@ def test_clients_of_all_kinds_leave_nothing(cluster):
                     getattr(worker, kind)()
             with (
                 Client(cluster.url(1), timeout=DEADLINE, discover=False, **cluster.files) as client,
-                pytest.raises(AdminError),
+                pytest.raises(AdminError) as raised,
             ):
                 client.wait("applied", index=2**40, timeout=0.05)
+            assert raised.value.code == Code.TIMEOUT
 
 
 def test_a_member_that_restarts_leaves_nothing(cluster):

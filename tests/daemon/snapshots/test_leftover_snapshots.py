@@ -67,15 +67,21 @@ def test_a_folder_that_cannot_be_listed_is_not_taken_for_an_empty_one(tmp_path):
         set_aside(tmp_path, bytes(16))
 
 
+def _lose_data_after(cluster, writes):
+    """Return a node that has started empty, and its former directory with a snapshot."""
+    cluster.start()
+    node = cluster[1]
+    _write(node, writes)
+    raftctl("snapshot", "create", node=node)
+    node.terminate()
+    lost = node.data_dir.rename(cluster.folder / "lost")
+    cluster.start()
+    return node, lost
+
+
 def test_a_file_above_the_applied_index_does_not_postpone_periodic_snapshots():
     with Incident(1, "--snapshot-entries", "10", suspects=()) as cluster:
-        cluster.start()
-        node = cluster[1]
-        _write(node, 100)
-        raftctl("snapshot", "create", node=node)
-        node.terminate()
-        lost = node.data_dir.rename(cluster.folder / "lost")
-        cluster.start()
+        node, lost = _lose_data_after(cluster, writes=100)
         node.terminate()
         shutil.copytree(lost / "snapshots", node.data_dir / "snapshots", dirs_exist_ok=True)
         cluster.start()
@@ -86,13 +92,7 @@ def test_a_file_above_the_applied_index_does_not_postpone_periodic_snapshots():
 
 def test_a_file_above_the_applied_index_does_not_displace_the_own_one_at_a_start():
     with Incident(1, "--snapshot-keep", "1", suspects=()) as cluster:
-        cluster.start()
-        node = cluster[1]
-        _write(node, 30)
-        raftctl("snapshot", "create", node=node)
-        node.terminate()
-        lost = node.data_dir.rename(cluster.folder / "lost")
-        cluster.start()
+        node, lost = _lose_data_after(cluster, writes=30)
         raftctl("snapshot", "create", node=node)
         node.terminate()
         shutil.copytree(lost / "snapshots", node.data_dir / "snapshots", dirs_exist_ok=True)
