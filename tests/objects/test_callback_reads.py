@@ -1,13 +1,14 @@
 """Reads of the program's object by a closure, during a call."""
 
 import json
+import threading
 from collections import defaultdict
 from functools import cached_property
 
 import pytest
 
 import raftd
-from raftd.objects.state import copies, publish
+from raftd.objects.state import copies, private, publish
 from tests.objects.changes import callbacks
 
 
@@ -158,3 +159,38 @@ def test_a_closure_moves_collections_with_the_changes_of_the_call(member, change
     swap = "exec('self.stock, self.tags = self.tags, self.stock')"
     one.call("run", f"{FILL}; {change}", swap)
     assert (one.root.stock if change else one.root.tags) == {"a": [], "b": 2}
+
+
+class Account:
+    def __init__(self, balance):
+        self.balance, self.lock = balance, threading.Lock()
+
+
+@pytest.mark.usefixtures("declared")
+@pytest.mark.parametrize("balance", [1, 2])
+def test_only_a_change_of_an_item_with_a_lock_warns(member, monkeypatch, balance):
+    raftd.storable(Account, encode=lambda account: account.balance, decode=Account)
+    monkeypatch.setattr(copies, "_warn_of_change", (warned := []).append)
+    one = member(Shop, 4)
+    one.call("stock.set", "a", Account(1))
+    one.call("run", "", f"setattr(self.stock['a'], 'balance', {balance})")
+    assert bool(warned) == (balance != 1)
+
+
+@pytest.mark.parametrize("removal", ["self.jobs.get()", "self.jobs.items.clear()"])
+def test_an_iterator_yields_a_copy_of_a_removed_item(member, removal):
+    one = member(Shop, 4)
+    one.call("jobs.put", [1])
+    begin = "jobs = self._callback('iter(self.jobs)'); self.done = self.jobs.items[0]"
+    one.call("run", f"{begin}; {removal}; next(jobs).clear()", "0")
+    assert one.root.done == [1]
+
+
+def test_a_warning_names_a_number_that_a_read_has_left(member, monkeypatch):
+    one, warned = member(Shop, 4), []
+    monkeypatch.setattr(private, "warn_of_guess", lambda where, _: warned.append(where))
+    one.call("run", "", "self._memo")
+    assert not warned
+    one.root.size()
+    one.call("run", "", "self._memo")
+    assert warned == ["Shop._memo"]

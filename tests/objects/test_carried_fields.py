@@ -10,6 +10,7 @@ import pytest
 
 import raftd
 from raftd.objects.format import carried
+from raftd.objects.state import copies
 from tests.objects.changes.cluster import Cluster, Program
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -222,3 +223,48 @@ def test_a_member_stops_where_the_others_would_store_a_default_as_set(code, stop
     cluster, run = rolled_back(_MODEL, body=_PLAN)
     run(f"self.put('new', {code})")
     assert ("the field Job.b" in cluster.nodes[2].failure) == stops
+
+
+_LISTENING = """
+import enum
+{enum}
+
+@raftd.storable
+{head}
+    a: int
+    {field}
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        self.jobs, self._memo = raftd.ReplicatedDict(), []
+        self._listen = lambda: [self.jobs["a"].a, self.jobs.items["a"].a, self.first().a]
+
+    @raftd.readonly
+    def first(self):
+        self._memo.extend(self.jobs.values())
+        return self._memo[0]
+
+    @raftd.replicated
+    def add(self):
+        self.jobs["a"] = Job(a=1)
+
+    @raftd.replicated
+    def notify(self):
+        return [*self._listen(), self.jobs["a"].a, *self._listen(), *self._listen()]
+"""
+
+
+@pytest.mark.parametrize("head", [_FROZEN, _PLAIN, _TUPLE, _MODEL])
+def test_a_closure_needs_no_class_for_a_carried_field(head, monkeypatch):
+    monkeypatch.setattr(copies, "_warn_of_change", (warned := []).append)
+    text = "import dataclasses, typing, pydantic, raftd" + _LISTENING
+    old = text.format(enum="", head=head, field="")
+    enum = "Level = raftd.storable(enum.Enum('Level', 'LOW HIGH'))"
+    cluster = Cluster(old)
+    deploy(cluster, text.format(enum=enum, head=head, field="b: Level = Level.LOW"), cluster.nodes)
+    cluster.call(cluster.nodes[0], "add")
+    for nodes in cluster.nodes[2:], cluster.nodes[:2]:
+        deploy(cluster, old, nodes)
+        assert set(cluster.call(cluster.nodes[0], "notify")) == {1}
+        assert not any(node.failure for node in cluster.nodes)
+    assert not warned

@@ -341,7 +341,8 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
                 # The working copy would store it, on the members that have this callback.
                 return getattr(type(instance), name).func(instance)
             return getattr(copy, name) if fetch is _own else vars(copy)[name]
-        if row is None and not is_scalar(own := attributes_of(instance).get(name)):
+        own = attributes_of(instance).get(name)
+        if row is None and (not is_scalar(own) or (path, name) in state.untraced):
             _note_use_by_callback(instance, state, (path, name), own)
         if name in layout(type(instance)).caches:
             # Reads share its value, so it must not come from a call that may still fail.

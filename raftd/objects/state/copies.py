@@ -6,7 +6,6 @@ logs a warning.
 """
 
 import logging
-from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any
 
@@ -14,15 +13,15 @@ from raftd.objects.format.codec import is_scalar
 from raftd.objects.state.base import Stateful, dict_of
 from raftd.objects.state.private import copy_containers
 from raftd.objects.state.views import RowView, freeze
-from raftd.objects.state.visits import are_equal
+from raftd.objects.state.visits import Saved, are_equal
 
 
 class ItemCopies:
     """The copies of one call."""
 
     def __init__(self) -> None:
-        # The name of the collection, a copy, and a function that makes it again.
-        self._lent: list[tuple[str, Any, Callable[[], Any]]] = []
+        # The name of the collection, a copy, and its contents when it was lent.
+        self._lent: list[tuple[str, Any, Saved]] = []
         self._wholes: dict[str, tuple[Any, Any]] = {}  # The changes so far, and all items then.
 
     def reader(self, working_copy: Stateful) -> Stateful:
@@ -43,19 +42,18 @@ class ItemCopies:
 
     def of_value(self, where: str, value: Any) -> Any:
         """Return a copy of an item that the method holds, and may go on changing."""
-        present = copy_containers(value, declared=True)
-        return self.make(where, partial(copy_containers, present, declared=True))
+        return self.lend(where, copy_containers(value, declared=True))
 
-    def make(self, where: str, factory: Callable[[], Any]) -> Any:
-        value = factory()
+    def lend(self, where: str, value: Any) -> Any:
+        """Return a value that nothing else holds, and watch it for changes."""
         if not is_scalar(value):
-            self._lent.append((where, value, factory))
+            self._lent.append((where, value, Saved(value)))
         return value
 
     def warn_of_changes(self) -> None:
         lent, self._lent = self._lent, []
-        for where, value, factory in lent:
-            if not are_equal(value, factory()):
+        for where, value, before in lent:
+            if not before.matches(value):
                 _warn_of_change(where)
 
 

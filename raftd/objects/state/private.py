@@ -453,7 +453,8 @@ class Fingerprint:
         return found
 
     def _shared(self, value: Any) -> Any:
-        if isinstance(value, type):  # The arguments of most objects name their class.
+        # The arguments of most objects name their class. ``isinstance`` would use a placeholder.
+        if issubclass(type(value), type):
             return type, value
         self.has_shared = True
         self.shared.append(id(value))

@@ -1,7 +1,6 @@
 """Dicts and lists whose items are rows of a table, decoded only when they are used."""
 
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, MutableSequence
-from functools import partial
 from typing import Any, Final, NoReturn
 from weakref import WeakSet
 
@@ -32,7 +31,7 @@ class Moment:
         for key in self.keys():
             row = self._draft.get(key) or b""
             if key in self.held:
-                yield self.held[key]
+                yield self._view._give(self.held[key])
             else:
                 yield self._view._read(key, row) if self.is_current else self._view._decode(row)
 
@@ -83,14 +82,18 @@ class RowView(ItemView):
                 moment.held[key] = self._read(key, row)
 
     def _decode(self, row: bytes) -> Any:
-        return hand_over(decode(row[self._prefix_bytes :]))
+        value = hand_over(decode(row[self._prefix_bytes :]))
+        return self._copies.lend(self._where, value) if self._copies else value
+
+    def _give(self, value: Any) -> Any:
+        """Return an item that the method may hold; to a callback, a copy of it."""
+        return self._copies.of_value(self._where, value) if self._copies else value
 
     def _read(self, key: str, row: bytes) -> Any:
         if key in self._mutable:
-            value = self._mutable[key]
-            return self._copies.of_value(self._where, value) if self._copies else value
+            return self._give(self._mutable[key])
         if self._copies:
-            return self._copies.make(self._where, partial(self._decode, row))
+            return self._decode(row)
         value = decode(row[self._prefix_bytes :])
         if not is_scalar(value):
             self._mutable[key] = hand_over(value)
