@@ -1,5 +1,6 @@
 """The choice among the versions of a class's hooks."""
 
+import asyncio
 import decimal
 import enum
 import math
@@ -16,6 +17,7 @@ import raftd
 from raftd.objects.format.carried import Carried, carry
 from raftd.objects.format.codec import Unstorable, decode, encode
 from raftd.objects.format.features import features_at, using
+from raftd.testing.ports import ReservedPort
 from tests.objects.changes import kinds, places
 from tests.objects.changes.cluster import Cluster, Program, Refused
 
@@ -209,3 +211,35 @@ def test_the_decimal_context_of_the_program_does_not_prevent_a_restart(cluster_v
         cluster.call(node, "make", "27000.03")
         node.start(Program(source), node.checkpoint())
     assert str(node.root.held[0].a) == "27000.03"
+
+
+@pytest.mark.parametrize("can_read", [True, False])
+def test_the_event_loop_runs_while_new_hooks_are_tried(tmp_path, can_read):
+    port, turns = ReservedPort(), [0]
+    options = {"peers": {1: port.address}, "data_dir": tmp_path, "fsync": "unsafe-never"}
+    raftd.storable(Fraction, encode=str, decode=Fraction)
+    with raftd.BlockingNode(1, objects={"shares": (shares := raftd.ReplicatedQueue())}, **options):
+        shares.put_many([Fraction(number) for number in range(1000)])
+
+    def decode(text):
+        turns[-1] += 1
+        return Fraction(text if can_read or text != "500" else "")
+
+    async def restart():
+        node = raftd.Node(1, objects={"shares": raftd.ReplicatedQueue()}, **options)
+        starting = asyncio.create_task(node.start())
+        while not starting.done():
+            await asyncio.sleep(0)
+            turns.append(0)
+        await starting
+        await node.close()
+
+    raftd.storable(Fraction, encode=str, decode=decode)
+    raftd.storable(Fraction, version=2, encode=str, decode=Fraction)
+    if can_read:
+        asyncio.run(restart())
+        assert max(turns) < 1000 <= sum(turns)
+    else:
+        with pytest.raises(raftd.CannotApply, match='cannot read "500"'):
+            asyncio.run(restart())
+    port.release()

@@ -7,12 +7,18 @@ from decimal import localcontext
 from itertools import islice
 from typing import Any, Final
 
-from raftd.objects.apply.recording import own_schemas
+from raftd.objects.apply.recording import own_schemas, stored_schemas
 from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, placeholders, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, encode, parse, text_of
-from raftd.objects.format.features import SCHEMAS_VERSION, applying, features_at, using
+from raftd.objects.format.features import (
+    SCHEMAS_VERSION,
+    applying,
+    features_at,
+    using,
+    using_schemas,
+)
 from raftd.objects.format.instances import Stored, normalize, notes_in
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.schemas import Schema
@@ -26,6 +32,8 @@ from raftd.state_machine.interface import CannotApply, Reader
 _SAMPLES: Final = 10
 """Stored values on which the hooks of a class are tried."""
 
+_STEP_VALUES: Final = 50
+
 _Found = tuple[str, Stored, bool]
 """The attribute that holds an instance, the instance as JSON, and whether it is in a set or key."""
 
@@ -35,6 +43,13 @@ def obstacle(
 ) -> str:
     """Return why this program must not serve these tables, and what to do; empty if it may."""
     return next(filter(None, _Admission(state, recorded, tables, reader).obstacles()), "")
+
+
+def try_new_hooks(state: State, tables: Mapping[str, Table], reader: Reader) -> Iterator[str]:
+    """Try new versions of hooks in short steps; after each, yield an obstacle or an empty text."""
+    for form in list(classes.BY_NAME.values()):
+        if isinstance(form, classes.Hooks) and len(form.versions) > 1:
+            yield from _Admission(state, stored_schemas(tables), tables, reader).try_version(form)
 
 
 def require_parts(needs: frozenset[Need]) -> None:
@@ -107,9 +122,6 @@ class _Admission:
                     yield self._hidden_extra(name, key)
             if isinstance(form, classes.Record) and schema.family == schemas.DATACLASS:
                 yield from self._name_clashes(form, schema, own[name])
-        for form in list(classes.BY_NAME.values()):
-            if isinstance(form, classes.Hooks) and len(form.versions) > 1:
-                yield self._failing_version(form)
 
     def _changed_aliases(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         if schema.family not in schemas.RECORDS:
@@ -281,14 +293,16 @@ class _Admission:
                 return why
         return ""
 
-    def _failing_version(self, form: classes.Hooks) -> str:
+    def try_version(self, form: classes.Hooks) -> Iterator[str]:
         """Try a new version on all values; each call stores the attributes of its object again."""
         schema = self._recorded.get(form.name)
         if schema and (newest := schema.parts.get(form.names[-1])) and not newest.is_retired:
-            return ""
-        with using(features_at(SCHEMAS_VERSION)), localcontext(DECIMAL_CONTEXT):
-            failures = (_store_again(form, one, at) for at, one, _ in self._instances(form.name))
-            return next(filter(None, failures), "")
+            return
+        found, features = self._instances(form.name), features_at(SCHEMAS_VERSION)
+        while step := list(islice(found, _STEP_VALUES)):
+            with using(features), using_schemas(self._recorded), localcontext(DECIMAL_CONTEXT):
+                why = next(filter(None, (_store_again(form, one, at) for at, one, _ in step)), "")
+            yield why
 
     def _instances(self, name: str, containing: str = "") -> Iterator[_Found]:
         """Yield the stored instances of a class, from rows that contain a text."""

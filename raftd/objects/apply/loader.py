@@ -2,12 +2,15 @@
 
 from bisect import bisect
 from collections.abc import Generator, Iterator
+from contextlib import suppress
 from itertools import islice
 from operator import itemgetter
 from typing import Final
 
+from raftd.objects.apply.admission import try_new_hooks
 from raftd.objects.apply.persist import ROWS_END, ROWS_START
 from raftd.objects.format.tables import DICT, LIST, Table
+from raftd.objects.state.state import State
 from raftd.state_machine.interface import Reader
 from raftd.state_machine.write_buffer import WriteBuffer
 
@@ -19,7 +22,9 @@ _Rows = list[tuple[str, bytes]]
 class Loader:
     """Loads tables. A node runs the steps beforehand; see `raftd.snapshot.preload`."""
 
-    def __init__(self) -> None:
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._tried: dict[str, Table] | None = None  # Tables on which new hooks have worked.
         self._preloaded: dict[int | None, dict[str, Table]] = {}  # By epoch.
 
     def steps(self, records: WriteBuffer) -> Iterator[None]:
@@ -27,10 +32,22 @@ class Loader:
         tables: dict[str, Table] = {}
         yield from _load(records, tables)
         self._preloaded = {records.epoch: tables}
+        # `failing_hooks` repeats a failure, after the checks that may name its cause.
+        with suppress(Exception):
+            for why in try_new_hooks(self._state, tables, records):
+                if why:
+                    return
+                yield
+            self._tried = tables
+
+    def failing_hooks(self, tables: dict[str, Table], reader: Reader) -> str:
+        """Return why a new version of hooks cannot serve loaded tables; empty if all can."""
+        steps = () if tables is self._tried else try_new_hooks(self._state, tables, reader)
+        return next(filter(None, steps), "")
 
     def discard(self) -> None:
         """Free the result of `steps`."""
-        self._preloaded = {}
+        self._preloaded, self._tried = {}, None
 
     def load(self, reader: Reader) -> dict[str, Table]:
         """Return the stored tables, by path."""

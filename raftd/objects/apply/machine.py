@@ -94,7 +94,7 @@ class ObjectMachine(StateMachine):
         self.version: int = self._kind._raftd_version
         self.costs = Costs()
         self._executor = Executor(state, self.costs)
-        self._raftd_preloader = Loader()
+        self._raftd_preloader = Loader(state)
         self._opened_with: Reader | None = None
         # The checksum and the method names of each, by index.
         self._recent_commands: OrderedDict[int, tuple[int, str]] = OrderedDict()
@@ -148,6 +148,8 @@ class ObjectMachine(StateMachine):
             with using_schemas(schemas):
                 if is_new and (why := admission.obstacle(state, schemas, tables, reader)):
                     raise self._refusal(why)
+            if is_new and (why := self._raftd_preloader.failing_hooks(tables, reader)):
+                raise self._refusal(why)
             with state.lock:
                 replace(state, tables, schemas, revision)
                 empty_caches(state)

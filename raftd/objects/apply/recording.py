@@ -251,10 +251,14 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
         draft.delete(_UNCHECKED)
 
 
-def load_schemas(state: State, tables: Mapping[str, Table]) -> dict[str, Schema]:
-    """Return the recorded schemas, and have the classes of this program follow them."""
+def stored_schemas(tables: Mapping[str, Table]) -> dict[str, Schema]:
     rows = tables[SCHEMAS].rows if SCHEMAS in tables else {}
     texts = {name: row.decode() for name, row in rows.items() if name != _UNCHECKED}
-    found = {name: Schema.parse(text, _CODEC) for name, text in texts.items()}
+    return {name: Schema.parse(text, _CODEC) for name, text in texts.items()}
+
+
+def load_schemas(state: State, tables: Mapping[str, Table]) -> dict[str, Schema]:
+    """Return the recorded schemas, and have the classes of this program follow them."""
+    found = stored_schemas(tables)
     state.redirected = follow(found)
     return found
