@@ -314,8 +314,9 @@ def test_collections_are_made_moved_and_removed_by_calls(subject):
 def test_a_call_with_a_key_is_applied_once(subject):
     add = subject.visits.add.options(idempotency_key=f"key {id(subject)}")
     assert [add(5), add(5), subject.visits.add(1), add(5)] == [5, 5, 6, 5]
-    with pytest.raises(raftd.AdminError, match="another command"):
+    with pytest.raises(raftd.AdminError, match="another command") as raised:
         add(6)
+    assert "may have been applied" in raised.value.hint
     for wrong in ({"idempotency_key": ""}, {"idempotency_key": 7}, {"timeout": 0}):
         with pytest.raises(ValueError, match=r"key is a string|positive number"):
             add.options(**wrong)

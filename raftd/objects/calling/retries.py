@@ -38,6 +38,11 @@ _BACKOFF_MAX_SECONDS: Final = 0.5
 _REPEAT_SECONDS_MAX: Final = 0.8 * KEPT_MS / 1000
 """How long a call with an unknown outcome is repeated: a busy cluster may forget its key later."""
 
+_REPETITION_HINT: Final = (
+    "if this repeats a call from before the class of an argument changed, that call may have been"
+    " applied; read the object before you use a new idempotency key"
+)
+
 _KEY_IN_ERROR: Final = re.compile(r"call/(\w+)/(\d+\.\d+((\.\d+){3})?)", re.ASCII)
 _KEY_IN_BATCH: Final = re.compile(r"([0-9a-f]+)_(\d+)_(\d+)", re.ASCII)
 """The key of the batch, the position of the call in it, and a checksum of the call."""
@@ -184,7 +189,13 @@ class Retries:
 
     def _final(self, error: AdminError) -> AdminError:
         # A refusal of the entry itself is definite: an earlier attempt would have had the same.
-        if (error.code == Code.REFUSED and not self._is_answered) or not self._may_have_run:
+        if error.code == Code.REFUSED and not self._is_answered:
+            if not self.call.idempotency_key:
+                return error
+            return AdminError(
+                error.code, error.message, hint=_REPETITION_HINT, details=error.details
+            )
+        if not self._may_have_run:
             return error
         key = self.call.idempotency_key or "/".join(
             ("call", self.key, ".".join(map(str, (self.version, *self._caller))))
@@ -254,6 +265,7 @@ def key_reused() -> AdminError:
         Code.REFUSED,
         "the idempotency key was used for another command; nothing was changed; use a new key for"
         " each command",
+        hint=_REPETITION_HINT,
     )
 
 
