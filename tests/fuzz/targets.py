@@ -51,7 +51,7 @@ from raftd.storage.kvstore import ColumnFamily, CorruptionError
 from raftd.storage.records import AppliedState, decode_addresses, decode_entry, encode_addresses
 from raftwire import admin, kv
 from raftwire.admin import parse_request
-from raftwire.envelope import CONTROL, PROPOSAL, pack_origin
+from raftwire.envelope import CONTROL, PROPOSAL, machine_name, pack_named, pack_origin
 from raftwire.errors import FrameError, HelloRefused, MessageError
 from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.limits import ENTRIES_PER_FRAME_MAX, HELLO_BYTES_MAX, HELLO_REPLY_BYTES_MAX
@@ -408,6 +408,7 @@ class Forwards(Target):
             (context, kv.put("a", "b")),
             (context + b"key", kv.cas("a", "c", expect_value="b")),
             (context, kv.delete("a", prefix=True)),
+            (pack_named(2, 8, 3, "key", "kv"), kv.put("a", "d")),
             (control, stamp.SerializeToString()),
             (control, moved.SerializeToString()),
         ]
@@ -416,7 +417,8 @@ class Forwards(Target):
     def run(self, data: bytes) -> None:
         size = data[0] if data else 0
         context, command = data[1 : 1 + size], data[1 + size :]
-        if not valid_forward(context, command, 2):
+        # A leader also refuses the name of a state machine that it lacks; see test_bad_inputs.py.
+        if not valid_forward(context, command, 2) or machine_name(context) not in ("", "kv", "log"):
             self.refused += 1
             return
         if not self._nodes or self._index > 500:

@@ -34,7 +34,8 @@ from raft.eraftpb import (
     MsgSnapshot,
     SnapshotMetadata,
 )
-from raftwire.envelope import PROPOSAL, pack_origin
+from raftwire import kv
+from raftwire.envelope import PROPOSAL, pack_named, pack_origin
 from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.limits import ENTRIES_PER_FRAME_MAX, HELLO_BYTES_MAX, PEER_FRAME_BYTES_MAX
 from raftwire.peer import MAGIC, Hello, HelloReply, PeerFrame
@@ -291,6 +292,26 @@ def test_a_forwarded_proposal_in_the_name_of_another_node(target: Target) -> Non
         sock.sendall(encode_frame(frame.SerializeToString()) * 3)
         assert closed(sock)
     assert target.counter("refused_message_bad_forward") == before + 3
+
+
+def test_a_leader_appends_no_forwarded_proposal_for_a_machine_that_it_lacks():
+    with Cluster(3, "--election-timeout", "10s") as own:
+        own.start()
+        leader, sender = own[own.leader()], own[own.follower()]
+        with leader.client() as client:
+            client.kv.put("key", "before")
+            sender.kill()
+            status, frame = client.status(), PeerFrame()
+            for number, machine in enumerate(("\0\0", "missing", "kv")):
+                context = pack_named(sender.id, 7, number, "", machine)
+                frame.forward.entries.add(
+                    term=status.term, context=context, data=kv.put("key", machine)
+                )
+            target = Target(own, leader.id, bytes.fromhex(status.cluster_id), 0, 0, sender.id)
+            with target.greeted() as sock:
+                sock.sendall(encode_frame(frame.SerializeToString()))
+                wait_for("the last proposal", lambda: client.kv.get("key").value == b"kv")
+            assert client.kv.get("key").version == 2
 
 
 def message(msg_type: int, **fields: object) -> Callable[[Target], Message]:

@@ -27,3 +27,5 @@ def test_postponed_entries_come_first_in_the_next_ready():
     assert node.has_ready()
     assert node.ready().committed_entries == [second, third]
     assert node.raft.uncommitted.size == 0
+    with pytest.raises(ViolatesContract, match="cannot be postponed"):
+        node.postpone_apply([done[-1], second, third])
