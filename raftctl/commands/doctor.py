@@ -168,6 +168,8 @@ def _inspect_host(
         # This host has one service, so that is the node.
         only = Path(services[0], "data")
         node = int(only.parent.name)
+    if config_file and (owner := _service_of(config_file, services)) and node in (0, owner):
+        node, config_file = owner, None  # The unit, not the file, has its id and paths.
     environ: dict[str, str] = {}
     unit = [path.format(node) for path in UNIT_SETTINGS] if node else []
     if config_file is None and any(map(os.path.exists, unit)):
@@ -176,8 +178,12 @@ def _inspect_host(
             facts.start = f"systemctl start raftd@{node}"
     settings: Mapping[str, Any] = {}
     if config_file is not None or environ:
-        facts.start = facts.start or f"raftd --config {shlex.quote(str(config_file or unit[0]))}"
-        facts.settings, settings = _settings(config_file, node, environ)
+        flags = ["--id", str(node)] if node else []
+        if data_dir is not None and not facts.start:  # A service takes no flags.
+            flags += ["--data-dir", str(data_dir)]
+        file = ["--config", str(config_file or unit[0])]
+        facts.start = facts.start or shlex.join(["raftd", *file, *flags])
+        facts.settings, settings = _settings(file + flags if config_file else flags, environ)
     facts.node = int(settings.get("node", {}).get("id") or node)
     data_dir = data_dir or (Path(d) if (d := settings.get("node", {}).get("data_dir")) else only)
     known = (
@@ -197,6 +203,15 @@ def _inspect_host(
     if facts.data is not None and data_dir is not None:
         findings += _disk(data_dir)
     return [*findings, *_probe_members(settings)]
+
+
+def _service_of(file: Path, services: Iterable[str]) -> int:
+    """Return the id of the service whose settings file this is; 0 if there is none."""
+    if any(map(os.path.exists, UNITS)):
+        for name in filter(str.isdecimal, map(os.path.basename, services)):
+            if os.path.realpath(file) == os.path.realpath(UNIT_SETTINGS[0].format(name)):
+                return int(name)
+    return 0
 
 
 def _process(path: str) -> tuple[int, str]:
@@ -228,11 +243,9 @@ def _unit_environment(node: int, config_file: str, variables: str) -> dict[str, 
 
 
 def _settings(
-    file: Path | None, node: int, environ: Mapping[str, str]
+    arguments: list[str], environ: Mapping[str, str]
 ) -> tuple[list[str], Mapping[str, Any]]:
     """Have raftd check its settings; return the errors, and the settings if they can be read."""
-    arguments = ["--config", str(file)] if file else []
-    arguments += ["--id", str(node)] if node else []
 
     def run(*more: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(  # noqa: S603 - our own program

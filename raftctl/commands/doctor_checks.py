@@ -156,7 +156,7 @@ def _cluster_version(facts: RunningNode) -> Iterator[Finding]:
     # A node of an earlier release reports no cluster version, but another member may.
     statuses = (facts.status, *(member.status for member in facts.status.members))
     versions = next((status.versions for status in statuses if status.HasField("versions")), None)
-    if versions is not None:
+    if versions is not None and facts.status.config.voters:  # Else it has yet to learn it.
         held = versions.cluster_version < versions.cluster_version_max
         advice = cluster_version_advice(versions) if held else ""
         yield Finding(

@@ -1,6 +1,6 @@
 """raftctl prints each step of advice once, and one member on a line."""
 
-from tests.harness.ctl import on
+from tests.harness.ctl import on, run_ctl
 from tests.harness.processes import Cluster, wait_for
 
 
@@ -38,3 +38,19 @@ def test_absent_members_have_a_line_each():
             return on(asked, "wait", "healthy", "--timeout", "500ms").err.count("\n  node ") == 2
 
         wait_for("a line for each", has_two_lines)
+
+
+def test_doctor_checks_and_starts_a_node_on_the_data_that_was_named():
+    with Cluster(1) as cluster:
+        cluster.start()
+        node, file = cluster[1], cluster.folder / "raftd.toml"
+        node.kill()
+        file.write_text(
+            f"cluster.bootstrap = 'never'\ncluster.peers.1 = '{node.address}'\n"
+            f"admin.socket = '{cluster.folder}/1.sock'"
+        )
+        flags = ["--config", str(file), "--data-dir", str(node.data_dir)]
+        ran = run_ctl("-s", f"{cluster.folder}/1.sock", "doctor", *flags)
+        text, advice, *_ = ran.out.splitlines()
+        assert "Nothing keeps it from starting" in text
+        assert advice.strip() == f"raftd --config {file} --id 1 --data-dir {node.data_dir}"

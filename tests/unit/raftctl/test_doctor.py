@@ -273,3 +273,19 @@ def test_a_service_may_have_variables_only(monkeypatch: pytest.MonkeyPatch, tmp_
     for variables, text in (("RAFTD_CONFIG=\nRAFTD_HEARTBEET=1s", "BEET"), ("", "8.toml: No such")):
         (tmp_path / "raftd-8").write_text(variables)
         assert text in doctor._inspect_host(session, error, None, None)[0].text
+
+
+def test_a_service_is_known_by_its_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(doctor, "SERVICES", f"{tmp_path}/data/[1-9]*")
+    monkeypatch.setattr(doctor, "UNIT_SETTINGS", (f"{tmp_path}/{{}}.toml", f"{tmp_path}/none"))
+    monkeypatch.setattr(doctor, "UNITS", (tmp_path,))
+    (tmp_path / "data/987654").mkdir(parents=True)
+    file = tmp_path / "987654.toml"
+    file.write_text("wrong")
+    session, error = Session(Settings()), CtlError(Code.CONNECT, "no raftd runs on this host.")
+    assert "start raftd@987654" in doctor._inspect_host(session, error, file, None)[0].advice
+
+
+def test_a_node_that_waits_to_be_added_knows_no_cluster_version() -> None:
+    status = StatusReply(id=4, versions=VersionStatus(cluster_version=1, cluster_version_max=4))
+    assert "cluster version" not in {one.check for one in check_running(RunningNode(status))}
