@@ -159,7 +159,7 @@ def _print_one(session: Session, reply: StatusReply) -> None:
 
 def _print_version(out: Output, reply: StatusReply) -> None:
     """Write the cluster version and what holds it back; earlier releases report none."""
-    if reply.HasField("versions"):
+    if reply.HasField("versions") and reply.config.voters:  # Else it has yet to learn it.
         versions = reply.versions
         held = versions.cluster_version < versions.cluster_version_max
         out.line(cluster_version_text(versions), "yellow" if held else "")

@@ -54,3 +54,11 @@ def test_doctor_checks_and_starts_a_node_on_the_data_that_was_named():
         text, advice, *_ = ran.out.splitlines()
         assert "Nothing keeps it from starting" in text
         assert advice.strip() == f"raftd --config {file} --id 1 --data-dir {node.data_dir}"
+
+
+def test_a_node_that_waits_to_be_added_shows_no_cluster_version():
+    with Cluster(1) as cluster:
+        cluster.start()
+        assert "cluster version" in on(cluster[1], "status").out
+        shown = on(cluster.join(2, 1), "status").out
+        assert ("node 2" in shown, "cluster version" in shown) == (True, False)
