@@ -178,6 +178,27 @@ def test_a_finalize_called_directly_takes_its_index_from_the_log() -> None:
     assert leader.raft.prs.config_index == 4
 
 
+def test_a_repeated_finalize_does_not_end_the_next_change():
+    first, second = (
+        v1(BeginMembershipChange, configuration=ConfState(voters=voters))
+        for voters in ([1, 2, 3, 4], [1, 2, 3, 5])
+    )
+    finalize, member = v1(FinalizeMembershipChange), a_member()
+    member.applies = False
+    entries = [change_entry(one, at, 2) for at, one in enumerate((first, finalize, second), 2)]
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=entries, commit=4)
+    member.raft.begin_membership_change(first, 2)
+    member.raft.finalize_membership_change(finalize)
+    member.raft.begin_membership_change(second, 4)
+    member.raft.finalize_membership_change(finalize)
+    assert shape(member) == "(1 2 3 4)&(1 2 3 5)"
+
+    entries = [change_entry(finalize, 5, 2)]
+    member.receive(MsgAppend, 2, term=2, index=4, log_term=2, entries=entries, commit=5)
+    member.raft.finalize_membership_change(finalize)
+    assert shape(member) == "(1 2 3 5)"
+
+
 def test_the_index_of_a_begin_is_not_taken_from_another_kind_of_change() -> None:
     begin = v1(BeginMembershipChange, configuration=ConfState(voters=[1, 2, 3, 4]))
     member = a_member()
