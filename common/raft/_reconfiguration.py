@@ -37,8 +37,8 @@ class MembershipPart(LeaderPart[StorageT]):
     def propose_finalize(self, context: bytes = b"", *, hand_over: bool = True) -> None:
         """As leader, leave the joint state for C_new.
 
-        A leader that is no voter of C_new first hands over to the successor or the best-matched new
-        voter, which then proposes the Finalize. If that takes too long, the leader proposes it.
+        A leader that is not a voter of C_new first hands over to the successor or the best-matched
+        new voter, which then proposes the Finalize. If that takes too long, the leader proposes it.
         Without `hand_over` it does so at once, and hands over when the Finalize is applied.
 
         Raises:

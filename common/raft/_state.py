@@ -90,7 +90,7 @@ class LeaveJoint:
     """A change with `auto_leave` needs no request."""
     context: bytes = b""
     transfer_tried: bool = False
-    """Whether a leader that is no voter of C_new has tried to hand over first."""
+    """Whether a leader that is not a voter of C_new has tried to hand over first."""
 
 
 @dataclass(slots=True)
@@ -323,7 +323,7 @@ class State(Generic[StorageT]):
         self.members_alone_until = self.ticks + 5 * self.config.election_tick
 
     def ignores(self, node_id: int) -> bool:
-        """Return whether `node_id` is no member, and a member leads or may soon be elected.
+        """Return whether `node_id` is not a member, and a member leads or may soon be elected.
 
         See DESIGN.md, "Who may be followed".
         """

@@ -61,7 +61,7 @@ class Config:
         max_apply_unpersisted_log_limit: How many entries a leader may hand out to be applied before
             its own disk has them.
         disable_proposal_forwarding: Whether a follower drops proposals instead of forwarding them.
-        step_down_on_removal: Whether a leader that is no voter any more steps down when it applies
+        step_down_on_removal: Whether a leader that is no longer a voter steps down when it applies
             that.
         allow_removed_ids: Whether an id that has left the cluster may return. Only for ids whose
             log and vote are kept.

@@ -169,7 +169,7 @@ class RawNode(Generic[StorageT]):
             config: The whole target: (voters, learners), a `Configuration` or a `ConfState`.
             auto_finalize: Leave the joint state as soon as it is entered. False: stay in it until
                 `propose_finalize` or `propose_rollback`.
-            successor: Who leads afterwards if this leader is no voter of the target; None: the
+            successor: Who leads afterwards if this leader is not a voter of the target; None: the
                 best-matched new voter.
             expected_config_index: Refuse unless the current configuration was made by the entry
                 at this index; 0: any.
@@ -223,7 +223,7 @@ class RawNode(Generic[StorageT]):
 
         Raises:
             StepLocalMsg: its type is one that only a node itself makes.
-            StepPeerNotFound: an answer from a node that is no member.
+            StepPeerNotFound: an answer from a node that is not a member.
             MessageRefused: it breaks the protocol; nothing was changed.
             ProposalDropped: it is a forwarded proposal or read that was not taken.
             ConfChangeError, Exists, ConfigInvalid: it is a forwarded membership change that may not

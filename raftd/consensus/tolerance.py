@@ -26,7 +26,7 @@ class Assessment(NamedTuple):
 
     counted: frozenset[int]  # The voters that a majority can rely on.
     problems: dict[int, Problem]  # Of the other voters.
-    spare: int  # How many of the counted ones may fail; negative if they are no majority.
+    spare: int  # How many of the counted ones may fail; negative if they are not a majority.
 
 
 def assess(facts: Facts, *voter_sets: Set[int]) -> Assessment:

@@ -476,8 +476,8 @@ def _explain(
     yield from (f"MAY BE LOST: {risk}" for risk in risks)
     if not risks:
         yield (
-            f"nothing that was acknowledged is lost: nodes {_ids(lost)} were no majority without a"
-            " survivor"
+            f"nothing that was acknowledged is lost: nodes {_ids(lost)} were not a majority without"
+            " a survivor"
         )
     for report in sorted(reports, key=lambda report: report.node_id):
         if report.outvoted_at and report is best:

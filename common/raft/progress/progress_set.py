@@ -116,7 +116,7 @@ class ProgressSet:
     iter_mut = iter
 
     def get(self, node_id: int) -> Progress | None:
-        """Return the progress of `node_id`; None if it is no member."""
+        """Return the progress of `node_id`; None if it is not a member."""
         return self.progress.get(node_id)
 
     get_mut = get
@@ -124,11 +124,11 @@ class ProgressSet:
     # -- Changing one node at a time ---------------------------------------------------------
 
     def insert_voter(self, node_id: int, progress: Progress) -> None:
-        """Add a voter that is no member yet; as all changes of one node, not while joint."""
+        """Add a voter that is not a member yet; as all changes of one node, not while joint."""
         self._insert(node_id, progress, voters={node_id})
 
     def insert_learner(self, node_id: int, progress: Progress) -> None:
-        """Add a learner that is no member yet."""
+        """Add a learner that is not a member yet."""
         self._insert(node_id, progress, learners={node_id})
 
     def _insert(
@@ -147,7 +147,7 @@ class ProgressSet:
         self._changed()
 
     def remove(self, node_id: int) -> Progress | None:
-        """Remove a node and return its progress; None if it was no member."""
+        """Remove a node and return its progress; None if it was not a member."""
         self._refuse_while_joint("remove a node")
         gone = self.progress.pop(node_id, None)
         now = self.configuration
