@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from raftd.objects.format import carried, classes
 from raftd.objects.format.features import applying
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
-from raftd.objects.format.placeholders import Unknown
+from raftd.objects.format.placeholders import Unknown, meaning
 from raftd.objects.format.schemas import FLAG, RECORDS, Schema
 
 Text = Callable[[Any], str | None]
@@ -122,6 +122,8 @@ def _is_same(one: Any, other: Any, seen: dict[tuple[int, int], Any]) -> bool:
     if one is other or (id(one), id(other)) in seen:
         return True
     seen[id(one), id(other)] = one, other  # Their ids must not be used again.
+    if type(one) is Unknown or type(other) is Unknown:
+        return type(one) is type(other) and _is_same(meaning(one), meaning(other), seen)
     if isinstance(one, (set, frozenset)):  # A method has them as a subclass.
         equals = {item: item for item in other}
         return one == other and all(_is_same(item, equals[item], seen) for item in one)

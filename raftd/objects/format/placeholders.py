@@ -67,7 +67,7 @@ class Unknown:
         schema = applying.schemas.get(self._raftd_payload[0])
         if schema is not None and schema.hashing == "identity":
             return self is other
-        return _meaning(self) == _meaning(other) if equal is None else equal == other._raftd_equal
+        return meaning(self) == meaning(other) if equal is None else equal == other._raftd_equal
 
     def __hash__(self) -> int:
         return _hash(self._raftd_payload if self._raftd_equal is None else self._raftd_equal)
@@ -97,7 +97,7 @@ def _is_used_by_method(value: Unknown) -> bool:
     return bool(applying.version and (value._raftd_damage or not applying.fills_container))
 
 
-def _meaning(value: Unknown) -> list[Any]:
+def meaning(value: Unknown) -> list[Any]:
     """Return a value with its notes: two flags, or two versions of hooks, may have equal data."""
     return [value._raftd_notes.get(NAMES), value._raftd_notes.get(VERSION), value._raftd_payload]
 

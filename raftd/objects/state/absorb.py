@@ -203,7 +203,7 @@ class _Collector:
                 return not (is_cache and belongs_to_process(value))
             before = binding.borrowed[name]
             if self._tracks_private:
-                return bool(Fingerprint(value, self._transaction.is_own).parts != before)
+                return bool(self._transaction.fingerprint(value) != before)
             return value is not before and bool(value != before)
         if isinstance(value, Stateful):
             # Any other object may be a reference to something outside, such as the parent.
@@ -222,7 +222,9 @@ class _Collector:
 
     def _differs_from_initial(self, path: str, name: str, value: Any) -> bool:
         """Return whether a new object's private attribute is not what a restart would give it."""
-        own = Fingerprint(value, lambda other: id(other) in self._seen, identities=False)
+        own = Fingerprint(
+            value, lambda other: id(other) in self._seen, identities=False, schemas=applying.schemas
+        )
         return own.differs_from(self._state.initial_private.get(path, {}).get(name))
 
     # --- objects that a call has made or moved ------------------------------------------------

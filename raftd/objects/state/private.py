@@ -27,10 +27,12 @@ from types import (
 from typing import Any, Final, NoReturn
 
 from raftd.objects.format import classes, standard_types
-from raftd.objects.format.codec import Unstorable
+from raftd.objects.format.carried import carried_by
+from raftd.objects.format.codec import Unstorable, parse_text, text_of
 from raftd.objects.format.features import applying
 from raftd.objects.format.instances import parts_of
-from raftd.objects.format.placeholders import Unknown
+from raftd.objects.format.placeholders import Unknown, meaning
+from raftd.objects.format.schemas import Schema
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
 from raftd.objects.state.state import State
@@ -158,7 +160,7 @@ def is_in(state: State, instance: Stateful) -> bool:
 def belongs_to_process(value: Any) -> bool:
     """Return whether a value is shared with methods, such as a lock or a callback."""
     kind: Any = type(value)
-    return not issubclass(kind, (enum.Enum, Stateful)) and _is_shared(kind)
+    return not issubclass(kind, (enum.Enum, Stateful, Unknown)) and _is_shared(kind)
 
 
 def shared_in(value: Any) -> list[int]:
@@ -401,15 +403,23 @@ class Fingerprint:
     Args:
         is_own: Tells the objects of the state in question, whose contents are not included.
         identities: Tell one lock or callback from another.
+        schemas: Given if the result decides what is stored, which must not depend on the fields
+            that this member's classes have.
     """
 
     def __init__(
-        self, value: Any, is_own: Callable[[Stateful], bool], *, identities: bool = True
+        self,
+        value: Any,
+        is_own: Callable[[Stateful], bool],
+        *,
+        identities: bool = True,
+        schemas: Mapping[str, Schema] | None = None,
     ) -> None:
         self.has_shared = self._has_data = False
         self.shared: list[int] = []  # Ids, without the factories of defaultdicts.
         self._is_own = is_own
         self._identities = identities
+        self._schemas = schemas or {}
         self._seen: dict[int, tuple[int, Any]] = {}  # By id: a number, and the value itself.
         self.parts = self._of(value)
         del self._seen, self._is_own
@@ -433,6 +443,8 @@ class Fingerprint:
             return kind, *map(self._of, value)
         if kind in _SETS:
             return _SETS[kind], frozenset(map(self._of, value))
+        if kind is Unknown:
+            return kind, self._of(meaning(value))
         is_replicated = issubclass(kind, Stateful)
         if (self._is_own(value) or _has_a_node(value)) if is_replicated else _is_shared(kind):
             return self._shared(value)
@@ -446,6 +458,12 @@ class Fingerprint:
         if is_replicated:
             return kind, self._of(_contents(value))
         parts = None if issubclass(kind, Iterator) else parts_of(value)
+        if parts and isinstance(form := classes.BY_TYPE.get(kind), classes.Record):
+            # A carried field counts unless it has its default, as on the members that have it.
+            kept = carried_by(value)
+            parts += [(name, kept.values[name]) for name in sorted(kept.unusual)]
+            if form.keeps_attributes and form.name in self._schemas:
+                parts[2] = _without_carried_defaults(parts[2], form, self._schemas[form.name])
         first = len(self.shared)
         found = self._shared(value) if parts is None else (kind, self._of(parts[1:]))
         if kind is defaultdict and self.shared[first : first + 1] == [id(value.default_factory)]:
@@ -453,12 +471,24 @@ class Fingerprint:
         return found
 
     def _shared(self, value: Any) -> Any:
-        # The arguments of most objects name their class. ``isinstance`` would use a placeholder.
-        if issubclass(type(value), type):
+        if isinstance(value, type):  # The arguments of most objects name their class.
             return type, value
         self.has_shared = True
         self.shared.append(id(value))
         return "shared", id(value) if self._identities else 0
+
+
+def _without_carried_defaults(state: Any, form: classes.Record, schema: Schema) -> Any:
+    """Return the state of a stored dataclass as its constructor would have made it."""
+    if type(state) is not dict:
+        return state
+    defaults = {
+        name
+        for name in (schema.parts.keys() - form.name_set) & state.keys()
+        if form.stored_name(name) == name
+        if text_of(state[name]) == text_of(parse_text(schema.parts[name].default or "null"))
+    }
+    return {name: item for name, item in state.items() if name not in defaults} or None
 
 
 class _Saver(_Copier):

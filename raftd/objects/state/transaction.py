@@ -178,8 +178,12 @@ class ObjectTransaction:
         for watch in list(self.state.watches):
             value = watch.former((scope.path, name), value)
         copy = private.duplicate(value, where, self.stand_in, sharing=self.share)
-        scope.borrowed[name] = private.Fingerprint(copy, self.is_own).parts
+        scope.borrowed[name] = self.fingerprint(copy)
         assign(instance, name, copy)
+
+    def fingerprint(self, value: Any) -> Any:
+        """Return the form in which a lent attribute is compared before and after the call."""
+        return private.Fingerprint(value, self.is_own, schemas=applying.schemas).parts
 
     def share(self, where: str, value: Any) -> None:
         """Note that the method gets an object of the process itself, rather than a copy."""
