@@ -6,6 +6,7 @@ import signal
 import sys
 import textwrap
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -98,11 +99,10 @@ def _run(
             if problems:
                 raise ConfigError(*problems)
     except ConfigError as error:
-        from raftd.process.stopped import note_stop
         from raftd.telemetry.logger import in_journal, with_priority
 
-        if settings is not None and not check_config:
-            note_stop(settings.admin_socket, EXIT_USAGE, "; ".join(error.problems), "")
+        if not (check_config or print_config):
+            _note_refusal(error, settings, flags)
         for problem in error.problems:
             line = f"raftd: {problem}"
             click.echo(with_priority("error", line) if in_journal(sys.stderr) else line, err=True)
@@ -119,6 +119,20 @@ def _run(
     from raftd.daemon import run
 
     sys.exit(run(settings))
+
+
+def _note_refusal(
+    error: ConfigError, settings: DaemonConfig | None, flags: Mapping[str, Any]
+) -> None:
+    """Leave the reason for doctor, which as root may read a file that this process cannot."""
+    from raftd.process.stopped import note_stop
+    from raftd.service.unix_socket import SocketInUse, is_stale
+
+    given = flags.get("admin_socket") or os.environ.get("RAFTD_ADMIN_SOCKET")
+    if socket := settings.admin_socket if settings else given:
+        with suppress(SocketInUse, OSError):
+            is_stale(Path(socket))  # Raises if another process runs there.
+            note_stop(Path(socket), EXIT_USAGE, "; ".join(error.problems), "")
 
 
 def _as_toml(config: DaemonConfig, origin: bool) -> str:

@@ -1,5 +1,7 @@
 """raftctl prints each step of advice once, and one member on a line."""
 
+from dataclasses import replace
+
 from tests.harness.ctl import on, run_ctl
 from tests.harness.processes import Cluster, wait_for
 
@@ -62,3 +64,22 @@ def test_a_node_that_waits_to_be_added_shows_no_cluster_version():
         assert "cluster version" in on(cluster[1], "status").out
         shown = on(cluster.join(2, 1), "status").out
         assert ("node 2" in shown, "cluster version" in shown) == (True, False)
+
+
+def test_doctor_knows_of_a_start_that_could_not_read_its_settings():
+    with Cluster(1) as cluster:
+        cluster.start()
+        node, missing = cluster[1], ("--config", f"{cluster.folder}/missing.toml")
+
+        def fail(*flags):
+            second = replace(node, process=None)
+            second.start(*missing, *flags)
+            assert second.wait() == 2
+
+        fail()  # None of these three is the reason why the node is down.
+        node.kill()
+        fail("--check-config")
+        fail("--print-config")
+        assert "missing.toml" not in on(node, "doctor").out
+        fail()
+        assert "missing.toml" in on(node, "doctor").out
