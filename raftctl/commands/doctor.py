@@ -163,7 +163,7 @@ def _inspect_host(
     known = session.settings.sockets[0] if session.settings.sockets else ""
     name = Path(known).name.removesuffix(paths.SOCKET_SUFFIX)
     node = session.settings.id or (int(name) if name.isdigit() else 0)
-    services, only = glob.glob(SERVICES), None
+    services, only = _services(), None
     if len(services) == 1 and not (known or node or config_file or data_dir):
         # This host has one service, so that is the node.
         only = Path(services[0], "data")
@@ -185,7 +185,14 @@ def _inspect_host(
         facts.start = facts.start or shlex.join(["raftd", *file, *flags])
         facts.settings, settings = _settings(file + flags if config_file else flags, environ)
     facts.node = int(settings.get("node", {}).get("id") or node)
-    data_dir = data_dir or (Path(d) if (d := settings.get("node", {}).get("data_dir")) else only)
+    used = settings.get("node", {}).get("data_dir")
+    if environ and data_dir and used and os.path.realpath(used) != os.path.realpath(data_dir):
+        differs = (
+            f"the service's data directory is {used}, not {data_dir}: check its mount, "
+            f"RAFTD_DATA_DIR in {unit[1]}, and this command's --data-dir"
+        )
+        facts.settings = [differs, *facts.settings]
+    data_dir = data_dir or (Path(used) if used else only)
     known = (
         known
         or settings.get("admin", {}).get("socket")
@@ -198,11 +205,18 @@ def _inspect_host(
         facts.data_dir = str(data_dir)
         _inspect_data(data_dir, facts)
     elif config_file is None:
-        facts.others = sorted(services)
+        facts.others = services
     findings = check_down(facts)
     if facts.data is not None and data_dir is not None:
         findings += _disk(data_dir)
     return [*findings, *_probe_members(settings)]
+
+
+def _services() -> list[str]:
+    """Return the folders of this host's services. Without their volume, they do not exist."""
+    enabled = Path(UNITS[0]).parent.glob("*.wants/raftd@*.service")
+    ids = filter(str.isdecimal, (link.stem.removeprefix("raftd@") for link in enabled))
+    return sorted({*glob.glob(SERVICES), *(str(Path(SERVICES).with_name(one)) for one in ids)})
 
 
 def _service_of(file: Path, services: Iterable[str]) -> int:

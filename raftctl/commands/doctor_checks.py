@@ -507,7 +507,7 @@ def check_down(facts: DownNode) -> list[Finding]:
     elif facts.data is not None:
         text = f"{text.rstrip('.')}. Nothing keeps it from starting"
     elif facts.stopped is None and facts.others:
-        text += f" There is data of nodes in {', '.join(facts.others)}"
+        text += f" This host has nodes in {', '.join(facts.others)}"
         advice = "name the node that you mean: raftctl doctor --id N"
     elif facts.stopped is None:
         advice = (

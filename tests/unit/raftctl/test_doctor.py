@@ -23,6 +23,7 @@ from raftctl.commands.doctor_checks import (
 )
 from raftctl.errors import CtlError
 from raftctl.options import Settings
+from raftctl.ports import free_port
 from raftctl.session import Session
 from raftwire.errors import Code
 from raftwire.proto.admin_pb2 import (
@@ -198,7 +199,7 @@ def stopped(status: int, reason: str, advice: str = "") -> dict[str, Any]:
 
 DOWN: dict[str, tuple[DownNode, str, str]] = {
     "never started": (DownNode(), "no answer", "raftctl demo"),
-    "several nodes here": (DownNode(others=["/srv/1/data"]), "data of nodes", "doctor --id N"),
+    "several nodes here": (DownNode(others=["/srv/1/data"]), "has nodes in", "doctor --id N"),
     "stopped": (DownNode(start=START, data=DATA), "Nothing keeps it", START),
     "asked to stop": (
         DownNode(start=START, data=DATA, stopped=stopped(0, "SIGTERM")), "Nothing keeps it", START
@@ -289,3 +290,33 @@ def test_a_service_is_known_by_its_file(monkeypatch: pytest.MonkeyPatch, tmp_pat
 def test_a_node_that_waits_to_be_added_knows_no_cluster_version() -> None:
     status = StatusReply(id=4, versions=VersionStatus(cluster_version=1, cluster_version_max=4))
     assert "cluster version" not in {one.check for one in check_running(RunningNode(status))}
+
+
+@pytest.fixture
+def service(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    """Return the settings file of an enabled service whose volume is not mounted."""
+    monkeypatch.setattr(doctor, "SERVICES", f"{tmp_path}/volume/[1-9]*")
+    monkeypatch.setattr(doctor, "UNIT_SETTINGS", (f"{tmp_path}/{{}}.toml", f"{tmp_path}/variables"))
+    monkeypatch.setattr(doctor, "UNITS", (f"{tmp_path}/raftd@.service",))
+    (tmp_path / "raftd@.service").touch()
+    (tmp_path / "multi-user.target.wants").mkdir()
+    (tmp_path / "multi-user.target.wants/raftd@8.service").symlink_to("../raftd@.service")
+    (tmp_path / "variables").write_text(
+        f"RAFTD_DATA_DIR={tmp_path}/volume/8/data\nRAFTD_ADMIN_SOCKET={tmp_path}/8.sock"
+    )
+    (tmp_path / "8.toml").write_text(f"cluster.peers.8 = '127.0.0.1:{free_port()}'")
+    return tmp_path / "8.toml"
+
+
+def test_a_service_is_known_without_its_volume(service: Path) -> None:
+    session, error = Session(Settings()), CtlError(Code.CONNECT, "no raftd runs on this host.")
+    for file in (service, None):
+        assert "mount its disk" in doctor._inspect_host(session, error, file, None)[0].advice
+
+
+def test_a_service_would_not_start_on_another_directory(service: Path) -> None:
+    session, error = Session(Settings(id=8)), CtlError(Code.CONNECT, "no raftd runs on this host.")
+    own, other = service.parent / "volume/8/data", service.parent / "other"
+    assert f"{own}, not {other}" in doctor._inspect_host(session, error, None, other)[0].text
+    other.symlink_to(own)
+    assert doctor._inspect_host(session, error, None, other)[0].check == "data"
