@@ -119,8 +119,14 @@ class Threads:
                 raise
             return action()  # Python starts no such work once the main thread has ended.
         self._running.add(future)
-        future.add_done_callback(self._running.discard)
-        return await asyncio.shield(future)
+        future.add_done_callback(self._ended)
+        await asyncio.wait([future])  # It goes on if the caller is cancelled.
+        return future.result()
+
+    def _ended(self, future: asyncio.Future[Any]) -> None:
+        self._running.discard(future)
+        # A cancelled caller closes the file that its call uses; asyncio must not log that failure.
+        future.exception()
 
     async def in_steps(
         self, step: Callable[[], bool], stream: BinaryIO, settle: Callable[[], None]
