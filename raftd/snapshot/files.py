@@ -250,6 +250,7 @@ class SnapshotStore:
     def __init__(self, directory: str | Path, keep: int = 2, cluster_id: bytes = b"") -> None:
         self.directory = Path(directory)
         self.keep = keep
+        self._cluster_id = cluster_id
         self.directory.mkdir(mode=0o700, exist_ok=True)
         self._receiver: PartialDownload | None = None
         self._files: dict[str, SnapshotFile] = {}
@@ -261,7 +262,6 @@ class SnapshotStore:
         """Called for each file that `remove_damaged` deletes."""
         self.on_undeletable: Callable[[OSError], None] = lambda error: None
         """Called for each file that is of no more use, but cannot be deleted."""
-        self._discarded: set[Path] = set()  # Unused files that a later start may use again.
         # Unreadable files. They are left in place for the operator.
         self.damaged: list[Path] = []
         # Ids of partial downloads.
@@ -279,7 +279,6 @@ class SnapshotStore:
                     self.damaged.append(path)
                     continue
                 except (SnapshotRefused, OSError):
-                    self._discarded.add(path)
                     continue  # From a later release, or unreadable now; it can be replaced.
                 if cluster_id in (b"", file.header.cluster_id):
                     self._files[file.id] = file
@@ -311,9 +310,23 @@ class SnapshotStore:
 
     def remove_all_but(self, kept: SnapshotFile) -> None:
         """Delete the other snapshots durably, or raise OSError. A restart would find them again."""
-        for path in sorted({*self._discarded, *(file.path for file in self.list())} - {kept.path}):
+        # A thread may be renaming an unfinished one, so list the complete ones only afterwards.
+        for path in sorted(self.directory.iterdir()):
+            if path.suffix == ".tmp":
+                remove_file(path)
+        found = filter(self._may_be_used, self.directory.iterdir())
+        for path in sorted({*found, *(file.path for file in self.list())} - {kept.path}):
             remove_file(path)
         sync_dir(self.directory)
+
+    def _may_be_used(self, path: Path) -> bool:
+        """Return whether a later start may take a file for one of this cluster's snapshots."""
+        try:
+            return path.suffix == SUFFIX and self._cluster_id in (b"", load(path).header.cluster_id)
+        except (SnapshotDamaged, ValueError):
+            return False
+        except (SnapshotRefused, OSError):
+            return True
 
     def discard(self, file: SnapshotFile) -> None:
         """Stop using a snapshot that cannot be read back, and delete it if possible."""
@@ -321,7 +334,6 @@ class SnapshotStore:
         try:
             remove_file(file.path)
         except OSError as error:
-            self._discarded.add(file.path)
             self.on_undeletable(error)
 
     def remove_damaged(

@@ -392,6 +392,42 @@ def test_a_backup_of_the_state_that_it_replaces_gets_an_answer(short_dir):
         assert "`saved`" in backup.exception(DEADLINE).hint
 
 
+THREAD_WAITS = """
+import pathlib, time
+from raftd.snapshot import files
+
+def hit(name, flag=pathlib.Path({flag!r})):
+    if name == {point!r} and flag.exists():
+        held = flag.rename(flag.with_name("held"))
+        while held.exists():
+            time.sleep(0.05)
+
+files.hit = hit
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("point", ["snapshot.rename", "snapshot.renamed"])
+def test_a_file_that_is_just_being_completed_does_not_outlive_its_state(point, short_dir):
+    with slow_snapshots(short_dir) as (cluster, pool):
+        node = cluster[3]
+        node.terminate()
+        node.customize(THREAD_WAITS.format(flag=str(short_dir / "hold"), point=point))
+        cluster.start()
+        (short_dir / "2").touch()
+        with node.client(DEADLINE) as client:
+            running = pool.submit(client.repair)
+            wait_for("the saved state", lambda: logged(node, "state saved"))
+            (short_dir / "hold").touch()
+            pool.submit(client.snapshot_save, len, force=True)
+            wait_for("the backup's last step", (short_dir / "held").exists)
+            (short_dir / "2").unlink()
+            assert running.result(DEADLINE).node == 3
+        (short_dir / "held").unlink()
+        node.terminate()
+        assert [value_in(file) for file in (node.data_dir / "snapshots").iterdir()] == [b"right"]
+
+
 @pytest.mark.long
 def test_it_shares_the_saving_of_the_state_with_a_snapshot_of_the_leader(short_dir):
     with slow_snapshots(short_dir) as (cluster, pool):

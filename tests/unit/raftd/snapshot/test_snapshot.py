@@ -449,6 +449,20 @@ def test_an_aborted_writer_leaves_nothing(short_dir: Path) -> None:
     assert list((short_dir / "snapshots").iterdir()) == []
 
 
+def test_removing_all_includes_the_files_that_are_not_registered_yet(short_dir):
+    files = SnapshotStore(short_dir / "snapshots")
+    writers = [SnapshotWriter(files.directory, *node(up_to=last)) for last in (20, 30, 40)]
+    for writer in writers:
+        while writer.step():
+            pass
+    kept = writers[0].finish()
+    writers[1].finish()
+    files.remove_all_but(kept)
+    with pytest.raises(FileNotFoundError):
+        writers[2].finish()
+    assert list(files.directory.iterdir()) == [kept.path]
+
+
 def test_all_requests_for_a_snapshot_fail_on_a_full_disk(short_dir: Path) -> None:
     store, by = node()
     replica = Mock(store=store, applier=by, bytes_written=0)
