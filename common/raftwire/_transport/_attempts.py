@@ -110,7 +110,7 @@ class Attempts:
         call, deadline: The call, and the time after which it is not retried.
         sockets: The number of endpoints that can answer.
         spare: Further connections that may reach another member through a load balancer.
-        retries: As ``raftwire.Client``.
+        retries, no_forward: As ``raftwire.Client``.
         waits_for_start: Wait for a node to listen. A write with an idempotency key always does.
     """
 
@@ -122,6 +122,7 @@ class Attempts:
         sockets: int,
         spare: int = 0,
         retries: bool = True,
+        no_forward: bool = False,
         waits_for_start: bool = True,
     ) -> None:
         self.deadline = deadline
@@ -131,6 +132,7 @@ class Attempts:
         self.unknown = False
         self._call = call
         self._retries = retries
+        self._reaches_next_leader = call.body == "propose" and not no_forward
         self._waits_for_start = waits_for_start or (call.writes and call.repeatable)
         self.sockets = sockets
         self._spare = spare
@@ -208,8 +210,7 @@ class Attempts:
             return self._waits_for_start or error.details.get("errno") == "ETIMEDOUT"
         if call.repeatable:
             return True
-        if error.code == Code.NOT_LEADER and not others:
-            # It was not to be forwarded, and there is no other member to ask.
+        if error.code == Code.NOT_LEADER and not (others or self._reaches_next_leader):
             return False
         refused = facts_of(error.code).exit_code in (ExitCode.NO_LEADER, ExitCode.OVERLOADED)
         refused |= error.code == Code.UNSUPPORTED  # The cluster version is being raised.

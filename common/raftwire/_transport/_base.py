@@ -99,6 +99,7 @@ class BaseClient:
             sockets=len(route.endpoints(scope)),
             spare=route.spare_tries,
             retries=self.retries,
+            no_forward=self.no_forward,
             waits_for_start=self.waits_for_restarts and not is_probe,
         )
 

@@ -262,6 +262,13 @@ def test_no_forward_is_sent(make: Make, node: Node) -> None:
     with pytest.raises(AdminError):
         make(one.socket, no_forward=True)("propose", b"x")
     assert one.requests[0].no_forward
+    # Behind a URL there may be a load balancer, and so another member.
+    assert len(one.requests) == 1 or "://" in str(one.socket)
+
+
+def test_a_proposal_that_a_former_leader_has_lost_is_sent_again(make: Make, node: Node) -> None:
+    one = node(in_turn(always(lambda: refusal(Code.NOT_LEADER)), always(lambda: propose_reply(6))))
+    assert make(one.socket)("propose", b"x").index == 6
 
 
 def test_without_a_key_a_lost_connection_leaves_the_outcome_unknown(make: Make, node: Node) -> None:
