@@ -144,14 +144,17 @@ class Snapshots:
     async def compared(self, file: SnapshotFile | None = None) -> SnapshotFile:
         """Wait a moment until a snapshot was compared with the other members' states; return it.
 
-        It is a fresh one if ``file`` is None, or is deleted meanwhile. Open it without waiting.
+        It is a fresh one if ``file`` is None, or is deleted meanwhile, or is of a state that has
+        been replaced. Open it without waiting.
         """
         file = file or await self.fresh()
         deadline = self._node.loop.time() + REPORT_SECONDS
         while True:
             is_compared = partial(self._witnesses.is_compared, file.header.index)
             await self._node.until(is_compared, deadline)
-            if file.path.exists():
+            # Comparisons say nothing about a former state. A failed switch leaves the old index.
+            since = min(self._witnesses.standing.copied_at, self._applier.index)
+            if file.header.index >= since and file.path.exists():
                 return file
             file = await self.fresh()
 

@@ -471,3 +471,38 @@ def test_a_state_that_cannot_be_moved_names_the_file_system_of_the_snapshots():
         (cluster[3].data_dir / "saved").touch()
         ran = on(cluster[3], "repair", "--yes")
         assert f"on the same file system as {cluster[3].data_dir / 'snapshots'}" in ran.err
+
+
+SWITCH_WAITS = """
+import asyncio, pathlib
+from raftd.snapshot.repair import Repair
+
+async def save(self, save=Repair.save_if_different):
+    await save(self)
+    while not pathlib.Path({0!r}).exists():
+        await asyncio.sleep(0.05)
+
+Repair.save_if_different = save
+"""
+
+
+@pytest.mark.long
+def test_a_backup_is_not_of_a_disputed_state_that_the_leader_has_replaced_meanwhile(short_dir):
+    hold, held, backup = (short_dir / name for name in ("hold", "held", "backup"))
+    with ThreadPoolExecutor() as pool, Incident() as cluster:
+        node = cluster[3]
+        node.customize(THREAD_WAITS.format(flag=str(hold), point="snapshot.rename"))
+        node.customize(SWITCH_WAITS.format(str(held)))
+        cluster.start_in_dispute()
+        node.terminate()
+        cluster.start(2)
+        cluster.go_on_without_the_log(1, 2)
+        for node_id in (1, 2, 3):  # The others forget the digests that would outvote it.
+            cluster.restart(node_id)
+        wait_for("the saved state", lambda: logged(node, "state saved"))
+        hold.touch()
+        running = pool.submit(raftctl, "snapshot", "save", "--stale", backup, node=node)
+        cluster.catch_up()
+        held.unlink()
+        running.result(DEADLINE)
+        assert value_in(backup) == b"right"
