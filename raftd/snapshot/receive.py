@@ -17,7 +17,13 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.duties.witnesses import Witnesses
 from raftd.failpoints import hit
-from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, open_file
+from raftd.snapshot.files import (
+    PartialDownload,
+    SnapshotFile,
+    SnapshotManifest,
+    SnapshotStore,
+    open_file,
+)
 from raftd.snapshot.format import FAMILIES, SnapshotDamaged, SnapshotError, SnapshotRefused
 from raftd.snapshot.install import Stager, clear_stage
 from raftd.snapshot.preload import preloaded
@@ -63,12 +69,13 @@ class Receiver:
         self._threads = threads
         self._received, self._installed = received, installed
         self._session: SnapshotSession | None = None
+        self._opening: asyncio.Task[PartialDownload] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
     def busy(self) -> bool:
         """Whether a snapshot is being received or installed."""
-        return self._session is not None
+        return self._session is not None or self._opening is not None
 
     def is_occupied(self) -> bool:
         """Return whether any snapshot is being installed, or the present leader's received."""
@@ -197,14 +204,29 @@ class Receiver:
         self._node.cluster.sync.snapshot_failed(self._node.id, reason, advice)
         return reason
 
+    async def _open_part(self, manifest: SnapshotManifest) -> PartialDownload:
+        """Open the partial file in a thread, because resuming has to hash it."""
+        # The thread of a cancelled transfer goes on, and would truncate the file under this one.
+        while self._opening is not None:
+            await asyncio.wait([self._opening])
+        receive = partial(self._files.receive, manifest)
+        self._opening = opening = asyncio.create_task(self._threads.run(receive))
+        opening.add_done_callback(self._opened)
+        await asyncio.wait([opening])
+        return opening.result()
+
+    def _opened(self, task: "asyncio.Task[PartialDownload]") -> None:
+        self._opening = None
+        if not task.cancelled():
+            task.exception()  # Or asyncio would log it if the transfer has ended.
+
     async def _download(
         self, session: "SnapshotSession", manifest: SnapshotManifest
     ) -> SnapshotFile:
         """Download the offered file and verify it."""
         unsynced = 0
         try:
-            # In a thread, because resuming has to hash the partial file.
-            receiver = await self._threads.run(lambda: self._files.receive(manifest))
+            receiver = await self._open_part(manifest)
             session.send_offset(receiver.offset)
             while not receiver.complete:
                 chunk = (await session.next("chunk")).chunk
@@ -282,8 +304,9 @@ class Receiver:
 
     def close(self) -> None:
         """Cancel all transfers."""
-        for task in list(self._tasks):
-            task.cancel()
+        for task in (*self._tasks, self._opening):
+            if task is not None:
+                task.cancel()
 
 
 class SnapshotSession(Session):

@@ -340,3 +340,40 @@ def test_the_source_sends_no_file_of_a_state_that_it_has_replaced(short_dir):
             wait_for("node 2 to be chosen", lambda: client.repair(dry_run=True).source == 2)
         repair(node)
         cluster.check_sound(balance="right", other="right")
+
+
+HASHES_SLOWLY_ONCE = """
+import pathlib, time
+from raftd.snapshot.files import PartialDownload
+from raftd.snapshot.receive import Receiver
+
+def rehash(self, path, rehash=PartialDownload._rehash, first=[True]):
+    offset = rehash(self, path)
+    if first and first.pop():
+        while not pathlib.Path({0!r}).exists():
+            time.sleep(0.05)
+    return offset
+
+def download(self, *arguments, download=Receiver._download):
+    self._node.log.warning("downloading")
+    return download(self, *arguments)
+
+PartialDownload._rehash, Receiver._download = rehash, download
+"""
+
+
+def test_the_thread_of_a_broken_transfer_does_not_disturb_the_next(short_dir):
+    with ThreadPoolExecutor() as pool, Incident(5) as cluster:
+        cluster[3].customize(HASHES_SLOWLY_ONCE.format(str(short_dir / "go")))
+        node = start_outvoted(cluster)
+        with node.client(DEADLINE) as client:
+            wait_for("node 2 to be chosen", lambda: client.repair(dry_run=True).source == 2)
+            running = pool.submit(client.repair)
+            wait_for("the first transfer", lambda: logged(node, "downloading"))
+            cluster[2].kill()
+            wait_for("the next transfer", lambda: logged(node, "downloading") > 1)
+            wait_for_ticks(node, 5)
+            (short_dir / "go").touch()
+            assert running.result(DEADLINE).node == 3
+        node.terminate()
+        assert [file.suffix for file in node.data_dir.glob("snapshots/*")] == [".raftsnap"]
