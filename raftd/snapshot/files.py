@@ -313,7 +313,10 @@ class SnapshotStore:
         # A thread may be renaming an unfinished one, so list the complete ones only afterwards.
         for path in sorted(self.directory.iterdir()):
             if path.suffix == ".tmp":
-                remove_file(path)
+                try:
+                    remove_file(path)
+                except OSError as error:  # Then it cannot be renamed either, and no start uses it.
+                    self.on_undeletable(error)
         found = filter(self._may_be_used, self.directory.iterdir())
         for path in sorted({*found, *(file.path for file in self.list())} - {kept.path}):
             remove_file(path)

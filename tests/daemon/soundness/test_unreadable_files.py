@@ -224,3 +224,15 @@ def test_a_part_that_cannot_be_deleted_does_not_count_as_free_space(tmp_path):
     files = SnapshotStore(tmp_path)
     files.drop_obsolete_parts(2)
     assert files.bytes_present("9-1-0123456789abcdef") == 0
+
+
+def test_an_unfinished_file_that_cannot_be_deleted_does_not_prevent_a_repair():
+    with Incident() as cluster:
+        node = cluster[3]
+        node.customize(IMMUTABLE)
+        cluster.start()
+        cluster.outvote(3)
+        (path := node.data_dir / "snapshots" / "making-2-1.tmp").touch()
+        make_unreadable(path)
+        raftctl("repair", "--yes", node=node)
+        assert logged(node, "old snapshot not deleted")
