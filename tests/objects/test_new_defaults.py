@@ -1,77 +1,87 @@
-"""Defaults that are objects: members with and without them must store the same values."""
+"""Members with and without a new field store the same, whatever type its default has."""
 
 import pytest
 
-from tests.objects.changes import kinds, places
-from tests.objects.changes.cluster import Cluster, Program, Refused
-from tests.objects.changes.kinds import Field
+from tests.objects.changes.cluster import Cluster, Program
 
-pytestmark = [
-    pytest.mark.usefixtures("declared"),
-    pytest.mark.parametrize("kind", ["dataclass", "pydantic model", "pydantic dataclass"]),
-]
+pytestmark = pytest.mark.usefixtures("declared")
 
-HELPERS = """
-import threading, uuid
-Colour = enum.Enum("Colour", "RED")
+_KINDS = {
+    "dataclass": ("@dataclass(frozen=True)\nclass Job:", "field(default_factory={})", "replace"),
+    "slots": ("@dataclass(slots=True)\nclass Job:", "field(default_factory={})", "replace"),
+    "tuple": ("class Job(NamedTuple):", "({})()", "Job._replace"),
+    "model": ("class Job(BaseModel):", "Field(default_factory={})", "updated"),
+    "constant": ("class Job(BaseModel, frozen=True):", "({})()", "updated"),
+}
 
-class Tally:
-    def __init__(self, count=0):
-        self.count, self.lock = count, threading.Lock()
-raftd.storable(Tally, encode=lambda tally: tally.count, decode=Tally)
+_SOURCE = """
+from collections import Counter, OrderedDict, defaultdict
+from dataclasses import dataclass, field, replace
+from datetime import date, timedelta
+from decimal import Decimal
+from typing import Any, NamedTuple
+from pydantic import BaseModel, Field
+import raftd
+
+def updated(job, **fields):
+    return job.model_copy(update=fields)
 
 @raftd.storable
-@dataclasses.dataclass
-class Policy:
-    retries: int = 3
+{head}
+    a: int = 1
+    {more}
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        self.jobs, self.seen, self.all = raftd.ReplicatedDict(), raftd.ReplicatedSet(), []
+
+    @raftd.replicated
+    def add(self, job):
+        self.all += [job, Job(), {copy}(self.jobs["a"], a=len(self.all))]
+        if Job.__hash__:
+            self.seen.update(self.all)
+        return self.all
+
+    @raftd.replicated
+    def letters(self):
+        return "".join(self.jobs["a"].b)
 """
 
 
-def release(kind, **default):
-    fields = [Field("a")] + [Field("b", type="typing.Any", **default)] * bool(default)
-    return kinds.HEAD + HELPERS + kinds.record(kind, fields) + places.source("list")
+def releases(kind, factory):
+    head, default, copy = _KINDS[kind]
+    fields = "", f"b: Any = {default.format(factory)}"
+    return [_SOURCE.format(head=head, more=more, copy=copy) for more in fields]
 
 
-def roll_out(cluster, source):
-    for node in cluster.nodes:
-        node.start(Program(source), node.checkpoint())
-        cluster.prepare(node)
-        cluster.call(node, "make", 1)
-
-
-@pytest.mark.parametrize("before", [{}, {"default": "None"}], ids=["new", "changed"])
+@pytest.mark.parametrize("kind", _KINDS)
 @pytest.mark.parametrize(
-    "default",
-    [{"default": "Colour.RED"}, {"factory": "collections.deque"}, {"factory": "threading.Lock"}],
-    ids=str,
+    "factory",
+    [
+        *("set", "frozenset", "list", "dict", "tuple", "bytes", "float", "Decimal", "timedelta"),
+        *("Counter", "OrderedDict", "lambda: defaultdict(set)", "lambda: date(2020, 1, 1)"),
+        *("lambda: frozenset('abc')", "lambda: [{1, 2}, (3, 'é')]"),
+    ],
 )
-def test_a_default_that_cannot_be_stored_is_refused(kind, before, default):
-    with pytest.raises(Refused, match=r"default of Item\.b cannot be stored; declare"):
-        roll_out(Cluster(release(kind, **before)), release(kind, **default))
-
-
-@pytest.mark.parametrize(
-    ("before", "factory"), [({"factory": "object"}, "object"), ({}, "uuid.uuid4")]
-)
-def test_such_a_default_may_stay_and_a_random_one_may_be_added(kind, before, factory):
-    node = Cluster(release(kind, **before)).nodes[0]
-    node.start(Program(release(kind, factory=factory)), node.checkpoint())
-    assert node.is_up
-
-
-def test_a_factory_of_a_class_without_equality_is_not_random(kind):
-    old, new = release(kind), release(kind, factory="Tally")
+def test_an_upgrade_and_its_rollback(kind, factory):
+    old, new = releases(kind, factory)
     cluster = Cluster(old)
-    for source in (new, old, new):
-        roll_out(cluster, source)
-    assert [item.b.count for item in cluster.nodes[-1].root.held] == [0] * 9
+    for source, caller in ((new, cluster.nodes[2]), (old, cluster.nodes[0])):
+        for node in cluster.nodes:
+            node.start(Program(source), node.checkpoint())
+            cluster.prepare(node)
+            job = caller.program.enter().Job(a=2)
+            cluster.call(caller, "jobs.set", "a", job)  # It compares the digests.
+            cluster.call(caller, "add", job)
+            assert not any(each.failure for each in cluster.nodes)
 
 
-def test_a_new_field_and_a_changed_default_inside_it_take_two_releases(kind):
-    cluster, added = Cluster(release(kind)), release(kind, factory="Policy")
-    both = added.replace("retries: int = 3", "retries: int = 5")
-    with pytest.raises(Refused, match=r"Item\.b is new, .* Policy\.retries; run one change"):
-        roll_out(cluster, both)
-    roll_out(cluster, added)
-    roll_out(cluster, both)
-    assert [item.b.retries for item in cluster.nodes[-1].root.held] == [3] * 5 + [5]
+@pytest.mark.parametrize("kind", _KINDS)
+def test_a_set_has_a_fixed_order_before_its_field_is_recorded(kind):
+    old, new = releases(kind, "lambda: frozenset('abcdefghijk')")
+    cluster = Cluster(old)
+    first = cluster.nodes[0]
+    cluster.call(first, "jobs.set", "a", first.program.enter().Job())
+    for node in cluster.nodes:
+        node.start(Program(new), node.checkpoint())
+    assert cluster.call(first, "letters") == "abcdefghijk"

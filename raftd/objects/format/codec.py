@@ -649,11 +649,16 @@ class _Decoder:
         return Unknown(payload, stored.notes, "", schema and placeholders.compared(*stored, schema))
 
     def _read(self, form: classes.Form, stored: Stored, schema: Schema | None) -> Any:
-        for key, default in form.defaults.items():
-            if type(default) in _SETS and key not in stored.data:  # A method needs it ordered, too.
-                ordered = self._containers[type(default).__name__](default)
-                stored = stored._replace(data={**stored.data, key: ordered})
-        return instances.read(form, stored, schema, text_of, self._value)
+        # With a schema, a new field among the data would count as stored, and be written again.
+        for key, default in form.defaults.items() if schema is None else ():
+            if type(default) in _SETS and key not in stored.data:
+                stored = stored._replace(data={**stored.data, key: self._ordered(default)})
+        return instances.read(form, stored, schema, text_of, self._value, self._ordered)
+
+    def _ordered(self, default: Any) -> Any:
+        """Return a default; if it is a set, as the class that stored ones get."""
+        kind = type(default)
+        return self._containers[kind.__name__](default) if kind in _SETS else default
 
 
 def _items(pairs: list[Any]) -> dict[Any, Any]:

@@ -239,9 +239,18 @@ def normalize(stored: Stored, defaults: dict[str, Any], schema: Schema, parse: P
 
 
 def read(
-    form: classes.Form, stored: Stored, schema: Schema | None, text: Text, parse: Parse
+    form: classes.Form,
+    stored: Stored,
+    schema: Schema | None,
+    text: Text,
+    parse: Parse,
+    ordered: Callable[[Any], Any],
 ) -> Any:
-    """Make an instance; any exception if this version of the class cannot."""
+    """Make an instance; any exception if this version of the class cannot.
+
+    Args:
+        ordered: Gives the default of a new field a fixed order, if it is a set in a method.
+    """
     _, data, notes = stored
     if isinstance(form, classes.Hooks):
         return _read_by_hook(form, stored)
@@ -252,7 +261,9 @@ def read(
     if data.keys() == form.name_set and (schema is None or schema.parts.keys() == data.keys()):
         return form.read(data)
     initial = {
-        name: _initial(form, name, schema, text, parse) for name in form.names if name not in data
+        name: ordered(_initial(form, name, schema, text, parse))
+        for name in form.names
+        if name not in data
     }
     kept = _to_carry(form, data, schema, text, parse)
     if kept.values and form.keeps_attributes and not applying.features.in_entry:
