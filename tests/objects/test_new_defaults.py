@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.objects.changes.cluster import Cluster, Program
+from tests.objects.changes.cluster import Cluster, Program, Refused
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -19,9 +19,16 @@ from collections import Counter, OrderedDict, defaultdict
 from dataclasses import dataclass, field, replace
 from datetime import date, timedelta
 from decimal import Decimal
+from fractions import Fraction
 from typing import Any, NamedTuple
 from pydantic import BaseModel, Field
 import raftd
+
+raftd.storable(Fraction, encode=str, decode=Fraction)
+
+@raftd.storable
+class Zone(NamedTuple):
+    number: int = 0
 
 def updated(job, **fields):
     return job.model_copy(update=fields)
@@ -85,3 +92,32 @@ def test_a_set_has_a_fixed_order_before_its_field_is_recorded(kind):
     for node in cluster.nodes:
         node.start(Program(new), node.checkpoint())
     assert cluster.call(first, "letters") == "abcdefghijk"
+
+
+@pytest.mark.parametrize("factory", ["Zone", "Fraction"])
+def test_a_field_of_a_declared_class_can_go_once_the_items_of_a_set_have_its_default(factory):
+    without, having = releases("dataclass", factory)
+    cluster = Cluster(having)
+    first, _, last = cluster.nodes
+    module = first.program.enter()
+    other = module.Job(b=getattr(module, factory)(1))
+    cluster.call(first, "seen.update", [module.Job(), other])
+    disk = last.checkpoint()
+    with pytest.raises(Refused, match="first give them its default"):
+        last.start(Program(without), disk)
+    last.start(Program(having), disk)
+    cluster.call(first, "seen.remove", other)
+    last.start(Program(without), last.checkpoint())
+    assert cluster.call(last, "seen.discard", last.program.enter().Job())
+
+
+@pytest.mark.parametrize("factory", ["Zone", "Fraction"])
+def test_a_new_field_is_refused_if_an_attribute_has_its_default_of_a_declared_class(factory):
+    old, new = releases("dataclass", factory)
+    cluster = Cluster(old)
+    first = cluster.nodes[0]
+    job = first.program.enter().Job()
+    vars(job)["b"] = getattr(first.program.module, factory)()
+    cluster.call(first, "jobs.set", "a", job)
+    with pytest.raises(Refused, match="already an attribute"):
+        first.start(Program(new), first.checkpoint())

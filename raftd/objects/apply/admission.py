@@ -2,8 +2,9 @@
 
 import json
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from decimal import localcontext
+from functools import lru_cache
 from itertools import islice
 from typing import Any, Final
 
@@ -11,7 +12,7 @@ from raftd.objects.apply.recording import own_schemas, stored_schemas
 from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, placeholders, schemas
 from raftd.objects.format.calls import join
-from raftd.objects.format.codec import TAG, Need, decode, encode, parse, text_of
+from raftd.objects.format.codec import TAG, Need, decode, encode, parse, parse_text, text_of
 from raftd.objects.format.features import (
     SCHEMAS_VERSION,
     applying,
@@ -155,9 +156,9 @@ class _Admission:
                 )
         for key in sorted(own.parts.keys() - schema.parts.keys()):
             # This member would leave the default out, while the others store their attribute.
-            value = json.loads(own.parts[key].default or "null")
+            is_default = _test_for(own.parts[key].default)
             for where, stored, _ in self._instances(form.name, f'"{key}":'):
-                if key in stored.data and stored.data[key] == value:
+                if key in stored.data and is_default(stored.data[key]):
                     yield (
                         f"the new field {form.name}.{key} is already an attribute in {where}, so"
                         " members would store it differently; give the field another name, or a"
@@ -243,9 +244,9 @@ class _Admission:
                     " change those values before you remove it"
                 )
         elif part.is_compared and not part.is_added:  # Code from before an added one may return.
-            default = json.loads(part.default or "null")
+            is_default = _test_for(part.default)
             for where, stored, is_key in self._instances(name):
-                if is_key and stored.data.get(key, default) != default:
+                if is_key and key in stored.data and not is_default(stored.data[key]):
                     return (
                         f"{name} lacks the field {key}, by which {where} tells its items or keys"
                         " apart; keep the field, or first give them its default"
@@ -324,6 +325,15 @@ class _Admission:
                     is_item = marker is not None and not marker.startswith(b"@object")
                     where = path if is_item else join(path, key)
                     yield where, text, path in sets
+
+
+def _test_for(default: str | None) -> Callable[[Any], bool]:
+    """Return a test for a default in stored JSON, where an instance has another form."""
+    text = default or "null"
+    plain, rewritten = json.loads(text), lru_cache(lambda each: text_of(parse_text(each)))
+    return lambda data: (
+        data == plain or (TAG in text and rewritten(json.dumps(data)) == rewritten(text))
+    )
 
 
 def _reproduce(form: classes.Hooks, data: bytes, version: int, where: str) -> str:
