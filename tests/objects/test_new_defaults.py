@@ -1,123 +1,77 @@
-"""Members with and without a new field store the same, whatever type its default has."""
+"""Defaults that are objects: members with and without them must store the same values."""
 
 import pytest
 
+from tests.objects.changes import kinds, places
 from tests.objects.changes.cluster import Cluster, Program, Refused
+from tests.objects.changes.kinds import Field
 
-pytestmark = pytest.mark.usefixtures("declared")
+pytestmark = [
+    pytest.mark.usefixtures("declared"),
+    pytest.mark.parametrize("kind", ["dataclass", "pydantic model", "pydantic dataclass"]),
+]
 
-_KINDS = {
-    "dataclass": ("@dataclass(frozen=True)\nclass Job:", "field(default_factory={})", "replace"),
-    "slots": ("@dataclass(slots=True)\nclass Job:", "field(default_factory={})", "replace"),
-    "tuple": ("class Job(NamedTuple):", "({})()", "Job._replace"),
-    "model": ("class Job(BaseModel):", "Field(default_factory={})", "updated"),
-    "constant": ("class Job(BaseModel, frozen=True):", "({})()", "updated"),
-}
+HELPERS = """
+import threading, uuid
+Colour = enum.Enum("Colour", "RED")
 
-_SOURCE = """
-from collections import Counter, OrderedDict, defaultdict
-from dataclasses import dataclass, field, replace
-from datetime import date, timedelta
-from decimal import Decimal
-from fractions import Fraction
-from typing import Any, NamedTuple
-from pydantic import BaseModel, Field
-import raftd
-
-raftd.storable(Fraction, encode=str, decode=Fraction)
+class Tally:
+    def __init__(self, count=0):
+        self.count, self.lock = count, threading.Lock()
+raftd.storable(Tally, encode=lambda tally: tally.count, decode=Tally)
 
 @raftd.storable
-class Zone(NamedTuple):
-    number: int = 0
-
-def updated(job, **fields):
-    return job.model_copy(update=fields)
-
-@raftd.storable
-{head}
-    a: int = 1
-    {more}
-
-class Root(raftd.Replicated):
-    def __init__(self):
-        self.jobs, self.seen, self.all = raftd.ReplicatedDict(), raftd.ReplicatedSet(), []
-
-    @raftd.replicated
-    def add(self, job):
-        self.all += [job, Job(), {copy}(self.jobs["a"], a=len(self.all))]
-        if Job.__hash__:
-            self.seen.update(self.all)
-        return self.all
-
-    @raftd.replicated
-    def letters(self):
-        return "".join(self.jobs["a"].b)
+@dataclasses.dataclass
+class Policy:
+    retries: int = 3
 """
 
 
-def releases(kind, factory):
-    head, default, copy = _KINDS[kind]
-    fields = "", f"b: Any = {default.format(factory)}"
-    return [_SOURCE.format(head=head, more=more, copy=copy) for more in fields]
+def release(kind, **default):
+    fields = [Field("a")] + [Field("b", type="typing.Any", **default)] * bool(default)
+    return kinds.HEAD + HELPERS + kinds.record(kind, fields) + places.source("list")
 
 
-@pytest.mark.parametrize("kind", _KINDS)
-@pytest.mark.parametrize(
-    "factory",
-    [
-        *("set", "frozenset", "list", "dict", "tuple", "bytes", "float", "Decimal", "timedelta"),
-        *("Counter", "OrderedDict", "lambda: defaultdict(set)", "lambda: date(2020, 1, 1)"),
-        *("lambda: frozenset('abc')", "lambda: [{1, 2}, (3, 'é')]"),
-    ],
-)
-def test_an_upgrade_and_its_rollback(kind, factory):
-    old, new = releases(kind, factory)
-    cluster = Cluster(old)
-    for source, caller in ((new, cluster.nodes[2]), (old, cluster.nodes[0])):
-        for node in cluster.nodes:
-            node.start(Program(source), node.checkpoint())
-            cluster.prepare(node)
-            job = caller.program.enter().Job(a=2)
-            cluster.call(caller, "jobs.set", "a", job)  # It compares the digests.
-            cluster.call(caller, "add", job)
-            assert not any(each.failure for each in cluster.nodes)
-
-
-@pytest.mark.parametrize("kind", _KINDS)
-def test_a_set_has_a_fixed_order_before_its_field_is_recorded(kind):
-    old, new = releases(kind, "lambda: frozenset('abcdefghijk')")
-    cluster = Cluster(old)
-    first = cluster.nodes[0]
-    cluster.call(first, "jobs.set", "a", first.program.enter().Job())
+def roll_out(cluster, source):
     for node in cluster.nodes:
-        node.start(Program(new), node.checkpoint())
-    assert cluster.call(first, "letters") == "abcdefghijk"
+        node.start(Program(source), node.checkpoint())
+        cluster.prepare(node)
+        cluster.call(node, "make", 1)
 
 
-@pytest.mark.parametrize("factory", ["Zone", "Fraction"])
-def test_a_field_of_a_declared_class_can_go_once_the_items_of_a_set_have_its_default(factory):
-    without, having = releases("dataclass", factory)
-    cluster = Cluster(having)
-    first, _, last = cluster.nodes
-    module = first.program.enter()
-    other = module.Job(b=getattr(module, factory)(1))
-    cluster.call(first, "seen.update", [module.Job(), other])
-    disk = last.checkpoint()
-    with pytest.raises(Refused, match="first give them its default"):
-        last.start(Program(without), disk)
-    last.start(Program(having), disk)
-    cluster.call(first, "seen.remove", other)
-    last.start(Program(without), last.checkpoint())
-    assert cluster.call(last, "seen.discard", last.program.enter().Job())
+@pytest.mark.parametrize("before", [{}, {"default": "None"}], ids=["new", "changed"])
+@pytest.mark.parametrize(
+    "default",
+    [{"default": "Colour.RED"}, {"factory": "collections.deque"}, {"factory": "threading.Lock"}],
+    ids=str,
+)
+def test_a_default_that_cannot_be_stored_is_refused(kind, before, default):
+    with pytest.raises(Refused, match=r"default of Item\.b cannot be stored; declare"):
+        roll_out(Cluster(release(kind, **before)), release(kind, **default))
 
 
-@pytest.mark.parametrize("factory", ["Zone", "Fraction"])
-def test_a_new_field_is_refused_if_an_attribute_has_its_default_of_a_declared_class(factory):
-    old, new = releases("dataclass", factory)
+@pytest.mark.parametrize(
+    ("before", "factory"), [({"factory": "object"}, "object"), ({}, "uuid.uuid4")]
+)
+def test_such_a_default_may_stay_and_a_random_one_may_be_added(kind, before, factory):
+    node = Cluster(release(kind, **before)).nodes[0]
+    node.start(Program(release(kind, factory=factory)), node.checkpoint())
+    assert node.is_up
+
+
+def test_a_factory_of_a_class_without_equality_is_not_random(kind):
+    old, new = release(kind), release(kind, factory="Tally")
     cluster = Cluster(old)
-    first = cluster.nodes[0]
-    job = first.program.enter().Job()
-    vars(job)["b"] = getattr(first.program.module, factory)()
-    cluster.call(first, "jobs.set", "a", job)
-    with pytest.raises(Refused, match="already an attribute"):
-        first.start(Program(new), first.checkpoint())
+    for source in (new, old, new):
+        roll_out(cluster, source)
+    assert [item.b.count for item in cluster.nodes[-1].root.held] == [0] * 9
+
+
+def test_a_new_field_and_a_changed_default_inside_it_take_two_releases(kind):
+    cluster, added = Cluster(release(kind)), release(kind, factory="Policy")
+    both = added.replace("retries: int = 3", "retries: int = 5")
+    with pytest.raises(Refused, match=r"Item\.b is new, .* Policy\.retries; run one change"):
+        roll_out(cluster, both)
+    roll_out(cluster, added)
+    roll_out(cluster, both)
+    assert [item.b.retries for item in cluster.nodes[-1].root.held] == [3] * 5 + [5]
