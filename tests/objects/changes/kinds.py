@@ -74,6 +74,8 @@ RECORDS = {
 
 _A, _B, _C = Field("a"), Field("b", "2"), Field("c", "7")
 _COUNTS = Field("c", factory="collections.Counter", type="typing.Any", other="Counter(x=n + 1)")
+_TAGS = Field("c", factory="set", type="set", other="{n}")
+_FIXED_TAGS = Field("c", "frozenset({1, 2})", type="frozenset", other="frozenset({n})")
 _PAIR = Field("b", factory="lambda: (1, 2)", type="tuple", other="(n,)")
 _PRICE = Field("c", "'1.5'", type="Decimal", options=", validate_default=True", other="Decimal(n)")
 
@@ -192,7 +194,11 @@ def _record_cases(kind):
         yield case("a validated default is added", first, [_A, _B, _PRICE], defaults={"c": 1.5})
     else:
         yield case("a type changes", first, retyped)
+    yield case("a frozenset is added", first, [_A, _B, _FIXED_TAGS], defaults={"c": {1, 2}})
     if "tuple" not in kind:
+        yield case(
+            "a set is added", first, [_A, _B, _TAGS], is_hashable=False, defaults={"c": set()}
+        )
         added = [_A, _B, _COUNTS]
         yield case("a factory is added", first, added, is_hashable=False, defaults={"c": {}})
         yield case("a factory changes", [_A, _PAIR], [_A, replace(_PAIR, factory="lambda: (3,)")])
