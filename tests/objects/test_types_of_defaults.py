@@ -52,6 +52,10 @@ class Root(raftd.Replicated):
     @raftd.replicated
     def letters(self):
         return "".join(self.jobs["a"].b)
+
+    @raftd.replicated
+    def inner_letters(self):
+        return "".join(self.jobs["a"].b[0])
 """
 
 
@@ -121,3 +125,15 @@ def test_a_new_field_is_refused_if_an_attribute_has_its_default_of_a_declared_cl
     cluster.call(first, "jobs.set", "a", job)
     with pytest.raises(Refused, match="already an attribute"):
         first.start(Program(new), first.checkpoint())
+
+
+@pytest.mark.parametrize("kind", _KINDS)
+@pytest.mark.parametrize("holder", ["[%s]", "{0: %s}", "Zone(%s)"])
+def test_a_set_inside_a_new_default_has_a_fixed_order_too(kind, holder):
+    old, new = releases(kind, "lambda: " + holder % "set('abcdefghijk')")
+    cluster = Cluster(old)
+    first = cluster.nodes[0]
+    cluster.call(first, "jobs.set", "a", first.program.enter().Job())
+    for node in cluster.nodes:
+        node.start(Program(new), node.checkpoint())
+    assert cluster.call(first, "inner_letters") == "abcdefghijk"

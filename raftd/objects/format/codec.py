@@ -652,13 +652,9 @@ class _Decoder:
         # With a schema, a new field among the data would count as stored, and be written again.
         for key, default in form.defaults.items() if schema is None else ():
             if type(default) in _SETS and key not in stored.data:
-                stored = stored._replace(data={**stored.data, key: self._ordered(default)})
-        return instances.read(form, stored, schema, text_of, self._value, self._ordered)
-
-    def _ordered(self, default: Any) -> Any:
-        """Return a default; if it is a set, as the class that stored ones get."""
-        kind = type(default)
-        return self._containers[kind.__name__](default) if kind in _SETS else default
+                ordered = self._containers[type(default).__name__](default)
+                stored = stored._replace(data={**stored.data, key: ordered})
+        return instances.read(form, stored, schema, text_of, self._value)
 
 
 def _items(pairs: list[Any]) -> dict[Any, Any]:

@@ -184,7 +184,7 @@ def _recorded_fields(
     for name in form.names:
         # Members that lack a new field do not write it either.
         is_new = name not in schema.parts and name not in kept.values and name in data
-        if is_new and text(data[name]) == text(_initial(form, name, schema, text, parse)):
+        if is_new and _is_initial(form, name, text(data[name]), text, parse):
             del data[name]
             if classes.FIELDS_SET in data:
                 data[classes.FIELDS_SET] = [k for k in data[classes.FIELDS_SET] if k != name]
@@ -195,8 +195,21 @@ def _initial(
     form: classes.Record, name: str, schema: Schema | None, text: Text, parse: Parse
 ) -> Any:
     """Return the value of a field that is neither stored nor recorded."""
-    made = None if schema is None else form.made(name, text)
+    # Decoded as it will be once it is recorded, so that a method gets its sets in a fixed order.
+    made = None if schema is None else _initial_text(form, name, text)
     return form.initial(name) if made is None else parse(made)
+
+
+def _initial_text(form: classes.Record, name: str, text: Text) -> str | None:
+    return form.made(name, text) or text(form.initial(name))
+
+
+def _is_initial(
+    form: classes.Record, name: str, value: str | None, text: Text, parse: Parse
+) -> bool:
+    """Return whether JSON is a default as it is made, or as it is read: hooks may round it."""
+    made = _initial_text(form, name, text)
+    return value == made or value == text(_value(made, parse))
 
 
 def _value(text: str | None, parse: Parse) -> Any:
@@ -239,18 +252,9 @@ def normalize(stored: Stored, defaults: dict[str, Any], schema: Schema, parse: P
 
 
 def read(
-    form: classes.Form,
-    stored: Stored,
-    schema: Schema | None,
-    text: Text,
-    parse: Parse,
-    ordered: Callable[[Any], Any],
+    form: classes.Form, stored: Stored, schema: Schema | None, text: Text, parse: Parse
 ) -> Any:
-    """Make an instance; any exception if this version of the class cannot.
-
-    Args:
-        ordered: Gives the default of a new field a fixed order, if it is a set in a method.
-    """
+    """Make an instance; any exception if this version of the class cannot."""
     _, data, notes = stored
     if isinstance(form, classes.Hooks):
         return _read_by_hook(form, stored)
@@ -261,9 +265,7 @@ def read(
     if data.keys() == form.name_set and (schema is None or schema.parts.keys() == data.keys()):
         return form.read(data)
     initial = {
-        name: ordered(_initial(form, name, schema, text, parse))
-        for name in form.names
-        if name not in data
+        name: _initial(form, name, schema, text, parse) for name in form.names if name not in data
     }
     kept = _to_carry(form, data, schema, text, parse)
     if kept.values and form.keeps_attributes and not applying.features.in_entry:
