@@ -183,8 +183,11 @@ class _Admission:
     def _new_values(self) -> Iterator[tuple[str, str]]:
         """Yield the name and initial JSON of those fields and attributes."""
         for name, own in own_schemas(self._state).items():
-            for key in sorted(own.parts.keys() - self._recorded.get(name, own).parts.keys()):
-                yield f"{name}.{key}", own.parts[key].default or "null"
+            recorded = self._recorded.get(name, own).parts
+            for key, part in sorted(own.parts.items()):
+                # A field that returns counts as new, unless its default is a constant.
+                if key not in recorded or (recorded[key].is_retired and not part.is_implied):
+                    yield f"{name}.{key}", part.default or "null"
         known = self._tables.get(SHAPES, Table()).rows
         for path, table in (self._state.initial or {}).items():
             new = [each for each in table.rows if join(path, each) not in known]

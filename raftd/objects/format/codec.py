@@ -622,6 +622,8 @@ class _Decoder:
                     self._needs.update(("class", name, classes.EXTRA, key) for key in extras)
                 if CARRIED in found:  # No member needs the classes in it.
                     defaults |= self._value(found[CARRIED])
+                    if self._needs is not None and not applying.features.in_entry:
+                        self._needs |= _unrecorded_fields(found[CARRIED].encode())
                 stored = instances.normalize(stored, defaults, schema, self._value)
                 payload = [name, stored.data]
             elif form is not None and rest:
@@ -655,6 +657,20 @@ class _Decoder:
                 ordered = self._containers[type(default).__name__](default)
                 stored = stored._replace(data={**stored.data, key: ordered})
         return instances.read(form, stored, schema, text_of, self._value)
+
+
+def _unrecorded_fields(data: bytes) -> set[Need]:
+    """Return the needs for fields that a member without them could not tell from attributes."""
+    needs: set[Need] = set()
+    if CLASS_BYTES in data:
+        with suppress(ValueError, ImportError):  # A carried value need not be readable.
+            decode_given(data, needs)
+    return {
+        need
+        for need in needs
+        if len(need) == 3 and (schema := applying.schemas.get(need[1]))
+        if schema.family in RECORDS and need[2] not in schema.parts
+    }
 
 
 def _items(pairs: list[Any]) -> dict[Any, Any]:

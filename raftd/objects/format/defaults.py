@@ -13,6 +13,7 @@ from typing import Any
 from raftd.objects.format import classes, pydantic_fields
 from raftd.objects.format.codec import own_schema, parse_text, text_of
 from raftd.objects.format.features import applying
+from raftd.objects.format.instances import new_value
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.schemas import Part, Schema
 
@@ -67,13 +68,13 @@ def _default(kind: type, name: str) -> Any:
 
 
 def _value(text: str | None) -> Any:
-    return hand_over(parse_text(text or "null"))
+    return hand_over(new_value(text, parse_text))
 
 
 def _has_own_default(form: classes.Form, instance: Any, name: str) -> bool:
     """Return whether a field that is not an argument still has the value of its factory."""
     own = own_schema(form).parts[form.stored_name(name)].default
-    return text_of(getattr(instance, name, None)) == own
+    return text_of(getattr(instance, name, None)) == (own and text_of(_value(own)))
 
 
 def _wrap_constructor(form: classes.Record) -> None:

@@ -11,10 +11,10 @@ from itertools import repeat
 from typing import Any, NamedTuple
 
 from raftd.objects.format import carried, classes
-from raftd.objects.format.features import applying
+from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.placeholders import Unknown, meaning
-from raftd.objects.format.schemas import FLAG, RECORDS, Schema
+from raftd.objects.format.schemas import FLAG, RECORDS, Schema, has_class
 
 Text = Callable[[Any], str | None]
 """Returns the JSON text of a value; None if it cannot be stored."""
@@ -180,7 +180,7 @@ def _recorded_fields(
                     f"{name}, which this program lacks, and writes one without it (before the"
                     " next rollback, let it use dataclasses.replace, _replace or model_copy)"
                 )
-            data[name] = _value(part.default, parse)
+            data[name] = new_value(part.default, parse)
     for name in form.names:
         # Members that lack a new field do not write it either.
         is_new = name not in schema.parts and name not in kept.values and name in data
@@ -197,7 +197,7 @@ def _initial(
     """Return the value of a field that is neither stored nor recorded."""
     # Decoded as it will be once it is recorded, so that a method gets its sets in a fixed order.
     made = None if schema is None else _initial_text(form, name, text)
-    return form.initial(name) if made is None else parse(made)
+    return form.initial(name) if made is None else new_value(made, parse)
 
 
 def _initial_text(form: classes.Record, name: str, text: Text) -> str | None:
@@ -209,11 +209,19 @@ def _is_initial(
 ) -> bool:
     """Return whether JSON is a default as it is made, or as it is read: hooks may round it."""
     made = _initial_text(form, name, text)
-    return value == made or value == text(_value(made, parse))
+    return value == made or value == text(new_value(made, parse))
 
 
 def _value(text: str | None, parse: Parse) -> Any:
     return None if text is None else parse(text)
+
+
+def new_value(default: str | None, parse: Parse) -> Any:
+    """Decode a default. Instances in it are new, so a field that they lack has today's default."""
+    if not has_class(default):
+        return _value(default, parse)
+    with using_schemas({name: each.for_new_instances for name, each in applying.schemas.items()}):
+        return _value(default, parse)
 
 
 def _bit(flag: str | int, schema: Schema) -> int:
@@ -337,13 +345,16 @@ def _to_carry(
             if (schema is not None) if is_own else not (name[:1] == "$" or is_attribute):
                 values[name] = value
         elif not is_own:
-            default = _value(part.default, parse)
+            default = new_value(part.default, parse)
             is_default = text(value) == text(default)
             # In an entry also the default, which tells a stored instance from one built anew.
             is_shared = applying.features.in_entry and not part.is_retired
             # Outside a method it tells the field from an attribute, whose class an argument needs.
             is_ambiguous = form.keeps_attributes and applying.transaction is None
-            if is_shared or is_ambiguous or not (is_default and part.default == part.first):
+            is_implied = is_default and part.default == part.first
+            if is_implied and has_class(part.first):  # See `new_value`.
+                is_implied = text(value) == text(_value(part.first, parse))
+            if is_shared or is_ambiguous or not is_implied:
                 values[name] = value
             if not is_default:
                 unusual.add(name)

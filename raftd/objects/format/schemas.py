@@ -137,6 +137,11 @@ def _part(aliases: Sequence[str] = (), **others: Any) -> Part:
     return Part(aliases=tuple(map(str, aliases)), **others)
 
 
+def has_class(value: str | None) -> bool:
+    """Return whether a value of a `Part` may contain an instance of a declared class."""
+    return value is not None and '["class",' in value
+
+
 def of_records(recorded: Mapping[str, Schema]) -> dict[str, str]:
     """Return the schemas that a client needs, as text: those of the classes with fields."""
     return {name: each.text() for name, each in sorted(recorded.items()) if each.family in RECORDS}
@@ -182,7 +187,9 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
     found = [member.parts[key] for member in members if key in member.parts]
     if found and found.count(part) == len(found):
         return part
-    if len({_default_in(each) for each in found}) == 1:
+    # An instance in it may have a new field, which only members without this one would store.
+    is_early = 0 < len(found) < len(members) and part.default and has_class(found[0].default)
+    if len({_default_in(each) for each in found}) == 1 and not is_early:
         part = part._replace(**dict(zip(_DEFAULT, _default_in(found[0]), strict=True)))
     # With a hash, stored keys rely on it.
     if len({each.is_compared for each in found}) == 1 and not members[0].hashing:

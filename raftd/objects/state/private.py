@@ -30,7 +30,7 @@ from raftd.objects.format import classes, standard_types
 from raftd.objects.format.carried import carried_by
 from raftd.objects.format.codec import Unstorable, parse_text, text_of
 from raftd.objects.format.features import applying
-from raftd.objects.format.instances import parts_of
+from raftd.objects.format.instances import new_value, parts_of
 from raftd.objects.format.placeholders import Unknown, meaning
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
@@ -486,7 +486,7 @@ def _without_carried_defaults(state: Any, form: classes.Record, schema: Schema) 
         name
         for name in (schema.parts.keys() - form.name_set) & state.keys()
         if form.stored_name(name) == name
-        if text_of(state[name]) == text_of(parse_text(schema.parts[name].default or "null"))
+        if text_of(state[name]) == text_of(new_value(schema.parts[name].default, parse_text))
     }
     return {name: item for name, item in state.items() if name not in defaults} or None
 

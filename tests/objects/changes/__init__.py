@@ -8,6 +8,7 @@ reach.py    the ways around the log to a member's own copy, and the cost of a fi
 caches.py   the usual private caches under reads, calls, restarts and snapshots
 callbacks.py  closures and listeners that read the object during random calls
 missing.py  nested values that a member without their classes keeps or moves
+histories.py  several releases of a class that is in the defaults of another
 
 It uses only what release 0.3.0 has too, so that it can be shown to find that release's faults.
 """

@@ -9,7 +9,7 @@ import shlex
 import sys
 import traceback
 
-from tests.objects.changes import caches, callbacks, missing, pydantic_defaults, reach
+from tests.objects.changes import caches, callbacks, histories, missing, pydantic_defaults, reach
 from tests.objects.changes.cluster import CLUSTER_VERSION, Wrong
 from tests.objects.changes.run import Run, combinations
 
@@ -43,7 +43,7 @@ def _trials(options):
     for seed in range(options.first, options.first + options.seeds) if named else ():
         name, case, place = random.Random(seed).choice(named)
         yield name, seed, _run, (case, place, seed)
-    for module in (missing, callbacks) if CLUSTER_VERSION >= 4 else ():
+    for module in (missing, callbacks, histories) if CLUSTER_VERSION >= 4 else ():
         if all(text in module.NAME for text in options.only):
             for seed in range(options.first, options.first + max(options.seeds, 1)):
                 yield module.NAME, seed, module.run, (seed,)
