@@ -12,6 +12,7 @@ import sys
 import tempfile
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
@@ -429,12 +430,21 @@ class Threads:
     def __exit__(self, *_: object) -> None:
         self.stop()
 
-    def stop(self) -> None:
-        """Stop the threads and wait until they have ended."""
+    def stop(self, timeout: float = 4 * DEADLINE) -> None:
+        """Stop the threads and wait until they have ended; show all stacks if one does not."""
         self._stop.set()
         for thread in self._threads:
             if thread.ident is not None:
-                thread.join()
+                thread.join(timeout)
+            assert not thread.is_alive(), f"{thread.name} does not end\n{_stacks()}"
+
+
+def _stacks() -> str:
+    names = {thread.ident: thread.name for thread in threading.enumerate()}
+    return "\n".join(
+        f"{names.get(ident, ident)}:\n{''.join(traceback.format_stack(frame))}"
+        for ident, frame in sys._current_frames().items()
+    )
 
 
 class Writers(Threads):
