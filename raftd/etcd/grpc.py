@@ -127,6 +127,14 @@ class GrpcConnection(Http2Server):
     def _new_stream(self, stream_id: int) -> "_Stream":
         return _Stream(self, stream_id)
 
+    def _refuse(self, stream_id: int, headers: Sequence[ngh2.Header]) -> None:
+        """End a streaming call. If grpcio repeats one and cannot connect, it may wait for ever."""
+        method = _PATHS.get(dict(headers).get(b":path", b""))
+        if method is not None and (method.open or method.endless):
+            refused = self._availability.refusal()
+            stream = self.streams[stream_id] = self._new_stream(stream_id)
+            stream.end(errors.not_serving(refused) if refused else EtcdError(*errors.STOPPED))
+
     def _shut_down(self) -> None:
         """End every call, so that its client moves to another node at once."""
         self.send_away()

@@ -70,6 +70,10 @@ _GOAWAY: Final = Struct(">9sII")
 _GOAWAY_HEAD: Final = b"\x00\x00\x08\x07\x00\x00\x00\x00\x00"
 """The last frame is made here: a session that has failed or finished sends nothing more."""
 
+_LAST_PING: Final = b"stopping"
+_LAST_PING_SECONDS: Final = 0.3
+"""The longest time between the two GOAWAY frames, for a client that does not answer the ping."""
+
 _GO_FAREWELL: Final = b"GOAWAY: invalid last_stream_id"
 """The library's words when a client of grpc-go closes: its GOAWAY names a stream of its own."""
 
@@ -117,12 +121,17 @@ class Http2Server(PacedProtocol):
         self._reset_by_client = 0  # The stream that it has reset last.
         self._queued = 0  # Bytes of responses in the session, as last counted.
         self._last_stream = 0  # No later one has been served.
+        self._second_goaway: asyncio.TimerHandle | None = None
         self._resets, self._resets_since = 0, 0.0
         self._writable = self._accepting = True
-        self._write_due = self._greeted = False
+        self._write_due = self._ping_due = self._greeted = False
         self._more_to_write = False  # The output so far may end inside a frame.
 
     def _new_stream(self, stream_id: int) -> Stream:
+        raise NotImplementedError
+
+    def _refuse(self, stream_id: int, headers: Sequence[Header]) -> None:
+        """Answer a request that has crossed the first GOAWAY, or leave it to the second."""
         raise NotImplementedError
 
     def forget(self, stream_id: int) -> None:
@@ -165,6 +174,8 @@ class Http2Server(PacedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.closed = True
         self._unread.clear()
+        if self._second_goaway is not None:
+            self._second_goaway.cancel()
         for stream in list(self.streams.values()):
             stream.drop()
 
@@ -213,12 +224,14 @@ class Http2Server(PacedProtocol):
     def _on_request(self, event: ngh2.RequestReceived) -> None:
         if not self._availability.is_open():
             self.send_away()
-        if self._accepting:  # Otherwise the client is told to make the call elsewhere.
+        if self._accepting:
             stream_id = self._last_stream = event.stream_id
             stream = self.streams[stream_id] = self._new_stream(stream_id)
             stream.open(event.headers)
             if event.end_stream and stream_id in self.streams:
                 stream.data_received(b"", True)
+        elif self._second_goaway is not None:
+            self._refuse(event.stream_id, event.headers)
 
     def _on_data(self, event: ngh2.DataReceived) -> None:
         if (stream := self.streams.get(event.stream_id)) is not None:
@@ -291,6 +304,10 @@ class Http2Server(PacedProtocol):
             self._handle_events()
             if self.closed:
                 return
+            if self._ping_due:
+                self._ping_due = False
+                session.ping(_LAST_PING)
+                self.write_soon()
             if self._more_to_write:
                 self.write_soon()
         if (queued := session.queued_body_size()) != self._queued:
@@ -307,12 +324,28 @@ class Http2Server(PacedProtocol):
     def send_away(self) -> None:
         """Tell the client to make further calls elsewhere; those in flight go on (RFC 9113, 6.8).
 
-        Calls that it has begun meanwhile lie above the last stream, so it repeats them by itself.
+        No further call is served. Those that it has begun meanwhile arrive with the answer to the
+        ping at the latest. The second GOAWAY excludes them, so it repeats them by itself.
         """
         if self._accepting and not self.closed:
             self._accepting = False
-            self.session.send_goaway(last_stream_id=self._last_stream)
+            self.session.send_shutdown_notice()
+            self._ping_due = True  # If it were queued now, it would overtake the GOAWAY.
             self.write_soon()
+            self._name_last_stream_after(_LAST_PING_SECONDS)
+
+    def _on_ping_answered(self, event: ngh2.PingAcknowledged) -> None:
+        if self._second_goaway is not None:
+            self._second_goaway.cancel()
+            self._name_last_stream_after(0)  # In a packet, the answer precedes the requests.
+
+    def _name_last_stream_after(self, seconds: float) -> None:
+        self._second_goaway = self._service.member.loop.call_later(seconds, self._name_last_stream)
+
+    def _name_last_stream(self) -> None:
+        self._second_goaway = None
+        self.session.send_goaway(last_stream_id=self._last_stream)
+        self.write_soon()
 
     def _on_finished(self, event: ngh2.ConnectionClosed) -> None:
         """End after the GOAWAY for an error, or after the last call that a GOAWAY had left open."""
@@ -367,4 +400,5 @@ _EVENT_HANDLERS: Final[dict[type[ngh2.Event], Callable[[Http2Server, Any], None]
     ngh2.StreamReset: Http2Server._on_reset,
     ngh2.StreamClosed: Http2Server._on_stream_closed,
     ngh2.SettingsReceived: Http2Server._on_settings,
+    ngh2.PingAcknowledged: Http2Server._on_ping_answered,
 }

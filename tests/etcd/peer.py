@@ -10,6 +10,7 @@ from h2.connection import H2Connection
 from hyperframe.frame import GoAwayFrame
 
 PUT, RANGE, WATCH = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"
+ANY_STREAM = 2**31 - 1
 
 
 def framed(message, compressed=0):
@@ -69,6 +70,12 @@ class Peer:
             data = self.socket.recv(1 << 16)
             assert data, "closed without a word"
             self._events += self.h2.receive_data(data)
+
+    def last_goaway(self):
+        """Return the GOAWAY that names the last stream which was served."""
+        while (event := self.until(events.ConnectionTerminated)).last_stream_id == ANY_STREAM:
+            pass
+        return event
 
     def outcome(self):
         """Return the last headers of the next call that ends."""

@@ -368,7 +368,7 @@ def test_at_a_stop_every_stream_gets_its_status():
         with port.lines("watch", {"create_request": {"key": b64("k")}}) as lines:
             next(lines)
             cluster[1].signal(signal.SIGTERM)
-            assert peer.until(events.ConnectionTerminated).last_stream_id == stream
+            assert peer.last_goaway().last_stream_id == stream
             assert next(lines)["error"]["message"] == "etcdserver: server stopped"
             peer.open(PUT, framed(pb.PutRequest(key=b"k")))
             peer.h2.increment_flow_control_window(1000, stream)

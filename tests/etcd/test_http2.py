@@ -14,7 +14,7 @@ from h2.settings import SettingCodes
 from hyperframe.frame import ContinuationFrame, GoAwayFrame, HeadersFrame
 
 from raftctl.ports import free_port
-from raftd.etcd import port as client_port
+from raftd.etcd import http2, port as client_port
 from raftd.etcd.http2 import (
     HEADER_BYTES_MAX,
     HEADER_BYTES_READ_MAX,
@@ -25,7 +25,7 @@ from raftd.etcd.http2 import (
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.telemetry.logger import new_log
 from tests.etcd.in_process import node_in_this_loop
-from tests.etcd.peer import PUT, RANGE, WATCH, Peer, framed
+from tests.etcd.peer import ANY_STREAM, PUT, RANGE, WATCH, Peer, framed
 from tests.etcd.servers import Port, b64, running_raftd
 
 A_PUT = framed(pb.PutRequest(key=b"k"))
@@ -397,10 +397,39 @@ def test_a_node_that_stops_ends_its_watches_and_says_goaway():
     with running_raftd() as cluster, contextlib.closing(Peer(cluster.ports[1])) as peer:
         stream, ends = watch(peer, b"k"), (events.TrailersReceived, events.ConnectionTerminated)
         assert cluster[1].terminate() == 0
-        seen = {type(e): e for e in (peer.until(*ends), peer.until(*ends))}
+        seen = {type(e): e for e in (peer.until(*ends) for _ in range(3))}
         assert dict(seen[events.TrailersReceived].headers)["grpc-status"] == "14"
         last = seen[events.ConnectionTerminated]
         assert (last.error_code, last.last_stream_id) == (ErrorCodes.NO_ERROR, stream)
+
+
+@pytest.mark.parametrize("path", [WATCH, "/etcdserverpb.Lease/LeaseKeepAlive"])
+def test_of_the_calls_that_cross_a_goaway_only_streams_get_a_status(short_dir, monkeypatch, path):
+    monkeypatch.setattr(http2, "_LAST_PING_SECONDS", 600)
+
+    def cross(port, wind_down):
+        with contextlib.closing(Peer(port)) as peer:
+            served = peer.open(RANGE, framed(pb.RangeRequest(key=b"k")))
+            peer.outcome()
+            wind_down()
+            assert peer.until(events.ConnectionTerminated).last_stream_id == ANY_STREAM
+            peer.until(events.PingReceived)  # Its answer is sent together with the calls.
+            peer.open(PUT, A_PUT)
+            stream = peer.open(path)
+            answer = peer.until(events.ResponseReceived, events.ConnectionTerminated)
+            assert (answer.stream_id, dict(answer.headers)["grpc-status"]) == (stream, "14")
+            assert peer.last_goaway().last_stream_id == served
+        assert "kvs" not in port.post("kv/range", {"key": b64("k")})
+
+    async def run():
+        async with node_in_this_loop(short_dir) as node:
+            server = client_port.etcd_server(node.backend.service, new_log())
+            with contextlib.closing(server):
+                await server.listen((port := Port(free_port())).address)
+                soon = asyncio.get_running_loop().call_soon_threadsafe
+                await asyncio.to_thread(cross, port, lambda: soon(server.wind_down))
+
+    asyncio.run(run())
 
 
 def test_a_node_that_winds_down_sends_new_calls_away_and_finishes_the_others():
@@ -415,7 +444,7 @@ def test_a_node_that_winds_down_sends_new_calls_away_and_finishes_the_others():
             peer.h2.ping(bytes(8))
             peer.until(events.PingAckReceived)
             cluster[leader].signal(signal.SIGTERM)
-            assert peer.until(events.ConnectionTerminated).last_stream_id == pending
+            assert peer.last_goaway().last_stream_id == pending
             with contextlib.closing(Peer(cluster.ports[leader])) as late:
                 late.flush()
                 with contextlib.suppress(ConnectionResetError):

@@ -263,6 +263,7 @@ def _check_output(data):
     """Raise unless a client can read all of it; return whether a call has succeeded."""
     decoder, bodies, ended, succeeded = Decoder(), {}, set(), False
     last_stream = 2**31
+    turned_away = set()  # Calls that crossed a GOAWAY, and got nothing but UNAVAILABLE.
     while len(data) >= 9:
         frame, size = frames.Frame.parse_frame_header(memoryview(data[:9]))
         if len(data) < 9 + size:
@@ -281,13 +282,15 @@ def _check_output(data):
             headers = dict(decoder.decode(frame.data))
             if any(value != value.strip() for value in headers.values()):
                 raise Finding(f"a malformed header: {headers}")
+            if last_stream < 2**31 and stream not in bodies and headers.get("grpc-status") == "14":
+                turned_away.add(stream)
             body = bodies.setdefault(stream, b"")
             if (status := headers.get("grpc-status")) is not None:
                 _check_status(int(status), headers, body)
                 succeeded |= status == "0"
         if "END_STREAM" in frame.flags:
             ended.add(stream)
-    if max(bodies, default=0) > last_stream:
+    if max(bodies.keys() - turned_away, default=0) > last_stream:
         raise Finding("GOAWAY disowns a call that was served")
     return succeeded
 

@@ -109,8 +109,10 @@ class GrpcClient(JsonClient):
 
         from tests.etcd import grpc_client
 
+        # As raftd-clients(7) advises: a stream that grpcio repeats by itself may never end.
+        retries = int(call.body != "watch")
         try:
-            with grpc_client.GrpcClient(self._reach(endpoint)) as client:
+            with grpc_client.GrpcClient(self._reach(endpoint), enable_retries=retries) as client:
                 if call.body != "watch":
                     yield call.read(client.ask(call.request, timeout))
                     return
