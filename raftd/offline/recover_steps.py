@@ -51,7 +51,7 @@ def _read(kind: type[D], text: str, name: str, noun: str, step: str) -> D:
     """Decode the file of an earlier step. Errors make clear that the node's data is unaffected."""
     advice = f"the node's data is not affected; run `raftctl recover {step} --out FILE` again"
     if not text.strip():
-        raise RecoveryRefused(f"{name} is empty, so it is no {noun}; {advice}")
+        raise RecoveryRefused(f"{name} is empty, so it is not a {noun}; {advice}")
     try:
         values = json.loads(text)
         # With --json, the step prints the document inside its reply.

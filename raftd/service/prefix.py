@@ -166,7 +166,7 @@ def _parse(kind: type[M], data: bytes, prefix: bytes) -> M:
     try:
         message = parse_if_known(kind, data)
     except PARSE_ERRORS:
-        raise _refusal(prefix, f"this is no {kind.__name__}") from None
+        raise _refusal(prefix, f"this is not a {kind.__name__}") from None
     if message is None:
         raise _refusal(prefix, "the request has fields that this raftd does not know")
     return message

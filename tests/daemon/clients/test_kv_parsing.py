@@ -211,7 +211,7 @@ def test_deep_requests_are_refused(pure):
 
 @pytest.mark.parametrize("depth", [50, 150, 200, 1000])
 def test_deep_requests_of_a_client_with_a_prefix_are_refused(pure, depth):
-    with pytest.raises(AdminError, match="this is no KvCommand"):
+    with pytest.raises(AdminError, match="this is not a KvCommand"):
         pure.submit(confined, nested(PUT, depth)).result()
 
 
@@ -268,7 +268,7 @@ from tests.daemon.clients import test_kv_parsing as tests
 for name, (data, expected) in tests.READINGS.items():
     assert tests.read(data)[0] == expected, name
 deep = {"propose": {"data": tests.nested(tests.PUT, 2000)}}
-assert "this is no KvCommand" in tests.refusal_of(deep)
+assert "this is not a KvCommand" in tests.refusal_of(deep)
 """
 
 
