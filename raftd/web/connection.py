@@ -159,6 +159,7 @@ class ConnectionPool:
                 await asyncio.sleep(_LINGER_POLL_SECONDS)
         finally:
             for connection in (*self._admitted(), *self.refused):
+                connection.dismiss()  # HTTP/2 says which calls the client may repeat elsewhere.
                 connection.abort()
 
 
@@ -171,7 +172,7 @@ class Connection(asyncio.Protocol):
         refusal: Why it has no place, which its protocol tells the client; None if it has one.
         busy: Whether requests are in flight. Idle connections are evicted first.
         held: Bytes of its requests and answers in flight; it has held some since ``held_since``.
-        on_idle: Called before the connection is closed for being idle, to tell the client.
+        on_idle: Called before the connection is dismissed, to tell the client.
         on_wind_down: Called when the server will close soon.
         on_shutdown: Called when the server closes; by default the connection is aborted.
     """

@@ -355,6 +355,22 @@ def test_a_call_outlasts_an_outage_of_more_than_three_election_timeouts():
             assert [call.code() for call in calls] == [grpc.StatusCode.OK] * 2
 
 
+@pytest.mark.parametrize("second_signal", [False, True])
+def test_a_stop_that_cannot_wait_for_its_client_names_the_last_call(second_signal):
+    with PlainCluster(1, "--shutdown-timeout", "600s" if second_signal else "1s") as cluster:
+        cluster[1].customize("from raftd.etcd import http2\nhttp2._LAST_PING_SECONDS = 600\n")
+        cluster.start()
+        with contextlib.closing(Peer(cluster.ports[1])) as peer:
+            served = peer.open(PUT, framed(pb.PutRequest(key=b"k")))
+            peer.outcome()
+            cluster[1].signal(signal.SIGTERM)
+            peer.until(events.ConnectionTerminated)  # The ping is not answered.
+            if second_signal:
+                cluster[1].signal(signal.SIGTERM)
+            cluster[1].wait()
+            assert peer.last_goaway().last_stream_id == served
+
+
 def test_at_a_stop_every_stream_gets_its_status():
     with (
         running_raftd(1, "--shutdown-timeout", "300s") as cluster,
