@@ -28,7 +28,7 @@ from raftd.etcd.http2 import (
 from raftd.service.access import User
 from raftd.service.budget import Account
 from raftd.web.server import Connection
-from raftwire.errors import AdminError
+from raftwire.errors import AdminError, Code
 from raftwire.limits import KIB, REQUEST_TIMEOUT_MS_MAX
 from raftwire.proto import REQUEST_PARSE_ERRORS
 
@@ -133,7 +133,10 @@ class GrpcConnection(Http2Server):
         if method is not None and (method.open or method.endless):
             refused = self._availability.refusal()
             stream = self.streams[stream_id] = self._new_stream(stream_id)
-            stream.end(errors.not_serving(refused) if refused else EtcdError(*errors.STOPPED))
+            if refused is not None and refused.code == Code.OUTVOTED:
+                stream.end(errors.not_serving(refused))
+            else:  # Not `STOPPED`, at which etcd's client gives up a single renewal.
+                stream.end(EtcdError(*errors.NOT_READY))
 
     def _shut_down(self) -> None:
         """End every call, so that its client moves to another node at once."""

@@ -418,6 +418,8 @@ def test_of_the_calls_that_cross_a_goaway_only_streams_get_a_status(short_dir, m
             stream = peer.open(path)
             answer = peer.until(events.ResponseReceived, events.ConnectionTerminated)
             assert (answer.stream_id, dict(answer.headers)["grpc-status"]) == (stream, "14")
+            # etcd's Go client repeats a renewal only after an error that is not one of etcd's.
+            assert dict(answer.headers)["grpc-message"] == "raftd: member is not ready"
             assert peer.last_goaway().last_stream_id == served
         assert "kvs" not in port.post("kv/range", {"key": b64("k")})
 
