@@ -124,7 +124,7 @@ class Http2Server(PacedProtocol):
         self._second_goaway: asyncio.TimerHandle | None = None
         self._resets, self._resets_since = 0, 0.0
         self._writable = self._accepting = True
-        self._write_due = self._ping_due = self._greeted = False
+        self._write_due = self._ping_due = self._greeted = self._client_leaves = False
         self._more_to_write = False  # The output so far may end inside a frame.
 
     def _new_stream(self, stream_id: int) -> Stream:
@@ -329,10 +329,16 @@ class Http2Server(PacedProtocol):
         """
         if self._accepting and not self.closed:
             self._accepting = False
+            if self._client_leaves:  # The library would leave out the first GOAWAY.
+                self._name_last_stream()
+                return
             self.session.send_shutdown_notice()
             self._ping_due = True  # If it were queued now, it would overtake the GOAWAY.
             self.write_soon()
             self._name_last_stream_after(_LAST_PING_SECONDS)
+
+    def _on_goaway(self, event: ngh2.GoAwayReceived) -> None:
+        self._client_leaves = True
 
     def _on_ping_answered(self, event: ngh2.PingAcknowledged) -> None:
         if self._second_goaway is not None:
@@ -400,5 +406,6 @@ _EVENT_HANDLERS: Final[dict[type[ngh2.Event], Callable[[Http2Server, Any], None]
     ngh2.StreamReset: Http2Server._on_reset,
     ngh2.StreamClosed: Http2Server._on_stream_closed,
     ngh2.SettingsReceived: Http2Server._on_settings,
+    ngh2.GoAwayReceived: Http2Server._on_goaway,
     ngh2.PingAcknowledged: Http2Server._on_ping_answered,
 }

@@ -8,12 +8,13 @@ import random
 import struct
 import tempfile
 from pathlib import Path
+from unittest import mock
 
 from google.protobuf import json_format
 from hpack import Decoder, Encoder
 from hyperframe import frame as frames
 
-from raftd.etcd import codec
+from raftd.etcd import codec, http2
 from raftd.etcd.api import METHODS
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.grpc import GrpcConnection
@@ -88,6 +89,7 @@ class _Wire:
     def __init__(self):
         self.transport, self.limits = self, LIMITS
         self.written, self.held, self.closed = bytearray(), 0, False
+        self.crossing = set()  # Streaming calls that came after a GOAWAY.
 
     def write(self, data):
         self.written += data
@@ -110,6 +112,15 @@ class _Wire:
         pass
 
     mark_busy = mark_idle = abort_after = pause_reading = resume_reading = _ignore
+
+
+class _Connection(GrpcConnection):
+    """Records the only calls that may get a status although GOAWAY disowns them."""
+
+    def _refuse(self, stream_id, headers):
+        if dict(headers).get(b":path", b"").endswith((b"/Watch", b"/LeaseKeepAlive", b"/Observe")):
+            self.connection.crossing.add(stream_id)
+        super()._refuse(stream_id, headers)
 
 
 class Http2(Target):
@@ -155,18 +166,20 @@ class Http2(Target):
         sent = b"".join(_random_client(rng)) if data[:1] and data[0] % 2 else data[1:]
         wire = _Wire()
         self._errors.clear()
-        self._runner.get_loop().run_until_complete(self._converse(wire, _PREFACE + sent, rng))
+        # The wait for the second GOAWAY ends at once or never: a run is shorter than the real one.
+        with mock.patch.object(http2, "_LAST_PING_SECONDS", 600 * (len(sent) % 2)):
+            self._runner.get_loop().run_until_complete(self._converse(wire, _PREFACE + sent, rng))
         for found in self._errors:
             raise found.get("exception") or Finding(found["message"])
         if self._backend.waiting or self._backend.long_reads:
             raise Finding("calls have outlived their connection")
-        if _check_output(bytes(wire.written)):
+        if _check_output(bytes(wire.written), wire.crossing):
             self.accepted += 1
         else:
             self.refused += 1
 
     async def _converse(self, wire, sent, rng):
-        connection = GrpcConnection(self._backend, wire)
+        connection = _Connection(self._backend, wire)
         connection.connection_made(wire)
         try:
             cuts = sorted(rng.randrange(len(sent)) for _ in range(rng.choice((0, 1, 6))))
@@ -186,6 +199,8 @@ class Http2(Target):
                 await asyncio.sleep(0)
             if rng.random() < 0.3:
                 wire.on_shutdown()
+            if not connection._accepting:
+                wire.on_idle()  # As at the end of a stop.
         finally:
             wire.closed = True
             connection.connection_lost(None)
@@ -259,7 +274,7 @@ def _body(rng, method):
     return rng.choice((body, body, body, body * 3, body[: rng.randrange(len(body))], b""))[:16_384]
 
 
-def _check_output(data):
+def _check_output(data, crossing):
     """Raise unless a client can read all of it; return whether a call has succeeded."""
     decoder, bodies, ended, succeeded = Decoder(), {}, set(), False
     last_stream = 2**31
@@ -290,7 +305,7 @@ def _check_output(data):
                 succeeded |= status == "0"
         if "END_STREAM" in frame.flags:
             ended.add(stream)
-    if max(bodies.keys() - turned_away, default=0) > last_stream:
+    if max(bodies.keys() - (turned_away & crossing), default=0) > last_stream:
         raise Finding("GOAWAY disowns a call that was served")
     return succeeded
 
