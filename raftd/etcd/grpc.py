@@ -282,7 +282,7 @@ class _Stream:
         try:
             return kind.FromString(data)
         except REQUEST_PARSE_ERRORS:
-            raise invalid(f"the request is no {kind.__name__}") from None
+            raise invalid(f"the request is not a valid {kind.__name__}") from None
 
     def _count_held(self) -> None:
         before, self._held = self._held, len(self._received)
