@@ -275,13 +275,18 @@ class _Collector:
         return names | binding.deleted if isinstance(binding, Scope) else names
 
     def _is_own_shape(self, found: list[_Attribute], path: str, name: str) -> bool:
-        own = [part.as_utf8() for part in shapes.own_shape(self._state, path, name)]
+        state = self._state
+
+        def own(schemas: Mapping[str, Schema]) -> list[shapes.Initial]:
+            with using_schemas(schemas):  # The items of a collection are decoded here too.
+                return [part.as_utf8() for part in shapes.own_shape(state, path, name)]
+
         if not applying.features.records_schemas:
-            return own == [attribute.as_initial() for attribute in found]
+            return own({}) == [attribute.as_initial() for attribute in found]
         # A new object has it from its class alone; one that was moved has read it by the schemas.
         return _comparable(found) in (
-            _comparable([_Attribute.as_written(part, by, self._state.string_keys) for part in own])
-            for by in ({}, self._state.schemas)
+            _comparable([_Attribute.as_written(part, by, state.string_keys) for part in own(by)])
+            for by in ({}, state.schemas)
         )
 
 
