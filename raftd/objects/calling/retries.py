@@ -18,6 +18,7 @@ from zlib import crc32
 
 from raftd.objects.format.batch import results_in
 from raftd.objects.format.calls import ObjectCall, outcome
+from raftd.objects.format.codec import CLASS_BYTES
 from raftd.objects.format.features import ROWS_VERSION, features_at
 from raftd.objects.format.schemas import Schema
 from raftd.state_machine.sessions import KEPT_MS
@@ -95,7 +96,7 @@ class Retries:
             if in_batch := _KEY_IN_BATCH.fullmatch(self.key):
                 self._was_in_batch(in_batch[1], int(in_batch[2]))
                 if self.key != found[1]:
-                    raise key_reused()
+                    raise self._final(key_reused())
         else:
             self._caller = (1,)
         self.deadline = time.monotonic() + (call.timeout or default_timeout)
@@ -192,6 +193,21 @@ class Retries:
         if error.code == Code.REFUSED and not self._is_answered:
             if not self.call.idempotency_key:
                 return error
+            # Unless the command was another one then, because a class in it has changed.
+            has_classes = CLASS_BYTES in self.call.args or CLASS_BYTES in self.call.kwargs
+            if self._is_repetition and has_classes and not error.details.get("reason"):
+                return AdminError(
+                    error.code,
+                    "the repetition was refused, but the earlier call may have been applied: after"
+                    " a change of an argument's class, its key counts as used for another command",
+                    hint=_REPETITION_HINT,
+                    outcome=Outcome.UNKNOWN,
+                    details={
+                        **error.details,
+                        "refusal": error.message,
+                        "idempotency_key": self.call.idempotency_key,
+                    },
+                )
             return AdminError(
                 error.code, error.message, hint=_REPETITION_HINT, details=error.details
             )

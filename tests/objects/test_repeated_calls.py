@@ -1,0 +1,67 @@
+"""The key of an unknown outcome never says "not applied" because a class has changed since."""
+
+import time
+
+import pytest
+
+from raftd.objects.calling.retries import Retries, Unanswered
+from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
+from raftd.state_machine.hosted import ApplyOutcome
+from raftwire.errors import AdminError, Code
+from tests.objects.changes import kinds, places
+from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program
+from tests.objects.changes.kinds import Field
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+_A, _B = Field("a"), Field("b", "2")
+_CHANGES = {"added": [_A, _B, Field("c", "7")], "removed": [_A], "default": [_A, Field("b", "3")]}
+
+
+def _retries(argument, key=""):
+    call = ObjectCall(MethodSpec(outcome, "put", ""), "", (argument,), {})
+    call.idempotency_key = key
+    return Retries(call, 10)
+
+
+def _lose_answer(retries, in_batch):
+    lost = AdminError(Code.TIMEOUT_UNKNOWN, "no answer")
+    if in_batch:
+        retries.continue_after(Unanswered("abc", 0, time.monotonic(), lost))
+    with pytest.raises(AdminError) as raised:
+        retries.after(lost, last=True)
+    return raised.value.details["idempotency_key"]
+
+
+def _send(node, retries):
+    applied = node.apply(retries.command(CLUSTER_VERSION), retries.key.encode())
+    if applied.outcome != ApplyOutcome.APPLIED:
+        retries.after(AdminError(Code.REFUSED, applied.result.decode()))
+
+
+@pytest.mark.parametrize("in_batch", [False, True])
+@pytest.mark.parametrize("change", _CHANGES)
+@pytest.mark.parametrize("kind", kinds.RECORDS)
+def test_the_outcome_stays_unknown(kind, change, in_batch):
+    old, new = (
+        f"{kinds.record(kind, fields)}\n{places.source('list')}"
+        for fields in ([_A, _B], _CHANGES[change])
+    )
+    node = Cluster(old).nodes[0]
+    first = _retries(node.program.enter().build(1))
+    _send(node, first)
+    key = _lose_answer(first, in_batch)
+    node.start(Program(new), node.checkpoint())
+    with pytest.raises(AdminError, match="another command") as raised:
+        _send(node, _retries(node.program.enter().build(1), key))
+    error = raised.value
+    assert (error.outcome, error.retryable) == ("unknown", False)
+    assert error.details["idempotency_key"] == key
+    assert "use a new key" not in str(error)
+    assert len(node.root.held) == 1
+
+
+def test_other_plain_arguments_are_not_applied():
+    with pytest.raises(AdminError, match="another command") as raised:
+        _retries(2, _lose_answer(_retries(1), True))
+    assert raised.value.outcome == "not_applied"
