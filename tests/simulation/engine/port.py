@@ -168,10 +168,11 @@ class Remote:
         text = json.dumps(asked(request)[1]).encode()
         had_data = node.engine.cluster.has_data
         answer = await _post(node, "watch", text)
-        if not had_data and isinstance(answer.body, bytes | bytearray):
-            return  # It has waited for the first entries in vain.
+        if isinstance(answer.body, bytes | bytearray):
+            may_refuse = not had_data or node.engine.cluster.outside
+            self._check(may_refuse and answer.status == 503, "I14", node, text, answer.body)
+            return
         stream = self._streams[number] = answer.body
-        assert not isinstance(stream, bytes | bytearray)
         async for line in stream:
             found = json.loads(line).get("result")
             if found is None or self._streams[number] is not stream:
