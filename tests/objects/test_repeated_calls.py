@@ -1,4 +1,4 @@
-"""The key of an unknown outcome never says "not applied" because a class has changed since."""
+"""A refused repetition ends a loop on "unknown", and warns that the earlier call may have run."""
 
 import time
 
@@ -42,7 +42,7 @@ def _send(node, retries):
 @pytest.mark.parametrize("in_batch", [False, True])
 @pytest.mark.parametrize("change", _CHANGES)
 @pytest.mark.parametrize("kind", kinds.RECORDS)
-def test_the_outcome_stays_unknown(kind, change, in_batch):
+def test_after_a_change_of_the_class(kind, change, in_batch):
     old, new = (
         f"{kinds.record(kind, fields)}\n{places.source('list')}"
         for fields in ([_A, _B], _CHANGES[change])
@@ -55,10 +55,25 @@ def test_the_outcome_stays_unknown(kind, change, in_batch):
     with pytest.raises(AdminError, match="another command") as raised:
         _send(node, _retries(node.program.enter().build(1), key))
     error = raised.value
-    assert (error.outcome, error.retryable) == ("unknown", False)
-    assert error.details["idempotency_key"] == key
-    assert "use a new key" not in str(error)
+    assert (error.outcome, error.retryable) == ("not_applied", False)
+    assert "may have been applied" in str(error)
     assert len(node.root.held) == 1
+
+
+@pytest.mark.parametrize("in_batch", [False, True])
+@pytest.mark.parametrize("cause", ["another command", "RecursionError"])
+@pytest.mark.parametrize("kind", kinds.RECORDS)
+def test_a_refusal_with_an_unchanged_class_is_final(kind, cause, in_batch):
+    body = "self.put(value)" if cause == "RecursionError" else "pass"
+    root = f"class Root(raftd.Replicated):\n @raftd.replicated\n def put(self, value): {body}"
+    node = Cluster(f"{kinds.record(kind, [_A])}\n{root}").nodes[0]
+    build = node.program.enter().build
+    first = _retries(build(1))
+    node.apply(first.command(CLUSTER_VERSION), first.key.encode())
+    key = _lose_answer(first, in_batch)
+    with pytest.raises(AdminError, match=cause) as raised:
+        _send(node, _retries(build(1 if cause == "RecursionError" else 2), key))
+    assert raised.value.outcome == "not_applied"
 
 
 def test_other_plain_arguments_are_not_applied():

@@ -18,7 +18,6 @@ from zlib import crc32
 
 from raftd.objects.format.batch import results_in
 from raftd.objects.format.calls import ObjectCall, outcome
-from raftd.objects.format.codec import CLASS_BYTES
 from raftd.objects.format.features import ROWS_VERSION, features_at
 from raftd.objects.format.schemas import Schema
 from raftd.state_machine.sessions import KEPT_MS
@@ -40,7 +39,7 @@ _REPEAT_SECONDS_MAX: Final = 0.8 * KEPT_MS / 1000
 """How long a call with an unknown outcome is repeated: a busy cluster may forget its key later."""
 
 _REPETITION_HINT: Final = (
-    "if this repeats a call from before the class of an argument changed, that call may have been"
+    "if this repeats a call from before an argument or its class changed, that call may have been"
     " applied; read the object before you use a new idempotency key"
 )
 
@@ -193,24 +192,10 @@ class Retries:
         if error.code == Code.REFUSED and not self._is_answered:
             if not self.call.idempotency_key:
                 return error
-            # Unless the command was another one then, because a class in it has changed.
-            has_classes = CLASS_BYTES in self.call.args or CLASS_BYTES in self.call.kwargs
-            if self._is_repetition and has_classes and not error.details.get("reason"):
-                return AdminError(
-                    error.code,
-                    "the repetition was refused, but the earlier call may have been applied: after"
-                    " a change of an argument's class, its key counts as used for another command",
-                    hint=_REPETITION_HINT,
-                    outcome=Outcome.UNKNOWN,
-                    details={
-                        **error.details,
-                        "refusal": error.message,
-                        "idempotency_key": self.call.idempotency_key,
-                    },
-                )
-            return AdminError(
-                error.code, error.message, hint=_REPETITION_HINT, details=error.details
-            )
+            # That attempt may have been another command. But a program that repeats a call while
+            # its outcome is unknown would never stop, so only the text says so.
+            message = error.message + f"; but {_REPETITION_HINT}" * self._is_repetition
+            return AdminError(error.code, message, hint=_REPETITION_HINT, details=error.details)
         if not self._may_have_run:
             return error
         key = self.call.idempotency_key or "/".join(
