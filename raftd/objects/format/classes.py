@@ -153,9 +153,12 @@ class Enum(Form):
 
     def parts(self, text: _Text) -> dict[str, Part]:
         members = {self.write(each): each for each in self._members.values()}
-        if not issubclass(self.kind, (int, float, str)):
+        base = next((each for each in KEY_TYPES if issubclass(self.kind, each)), None)
+        if base is None or base is dict:
             return _with_aliases(self, dict.fromkeys(members, Part()))
-        parts = {name: Part(text(each.value), is_fixed=True) for name, each in members.items()}
+        # Not ``value``, which ``__new__`` may set to anything.
+        plain: _Hook = str.__str__ if base is str else base
+        parts = {name: Part(text(plain(each)), is_fixed=True) for name, each in members.items()}
         return _with_aliases(self, parts)
 
 

@@ -105,7 +105,9 @@ def _recorded(item: Any, schema: Schema, stored: Stored) -> Any:
         data, later = instances.later_flags(stored, schema)
         notes = {NAMES: later} if later else {}
     elif schema.family == schemas.ENUM and (part := schema.parts.get(data)) and part.first:
-        return _canonical(parse_text(part.first))
+        plain = parse_text(part.first)
+        if type(plain) is not float or plain.is_integer():  # A fraction has the key of its name.
+            return _canonical(plain)
     return Unknown([name, data], notes)
 
 

@@ -4,7 +4,6 @@ Python has uses of a value that call none of its methods, such as ``is`` and ``s
 member stops where a method would get an `Unknown`, whatever it would do with it.
 """
 
-import json
 from collections.abc import Callable
 from typing import Any, NoReturn
 
@@ -113,7 +112,7 @@ def compared(name: str, data: Any, notes: dict[str, Any], schema: schemas.Schema
         and (part := parts.get(data))
         and part.first
     ):
-        return json.loads(part.first)
+        return schema.codec[1](part.first)
     if schema.family in schemas.RECORDS and type(data) is dict:
         if schema.family == schemas.TUPLE:
             return tuple(map(data.get, {**parts, **data}))

@@ -206,18 +206,34 @@ def _record_cases(kind):
 
 # --- enums --------------------------------------------------------------------------------------
 
-_ENUMS = ("Enum", "IntEnum", "StrEnum", "Flag", "IntFlag")
+# The start of the class after its name, and the value of the member with a number.
+MIXINS = {
+    "enum of floats": ("(float, enum.Enum):", "{} / 2"),
+    "enum of tuples": ("(tuple, enum.Enum):", "{}, 'é'"),
+    "enum of named tuples": ("(collections.namedtuple('Pair', 'x y'), enum.Enum):", "1, {}"),
+    "enum of frozensets": ("(frozenset, enum.Enum):", "[{}, 'x', 'y']"),
+    "enum of labels": (
+        """(str, enum.Enum):
+    def __new__(cls, label):
+        member = str.__new__(cls, label)
+        member._value_ = label.lower()
+        return member""",
+        "'Label {}'",
+    ),
+}
+ENUMS = ("Enum", "IntEnum", "StrEnum", "Flag", "IntFlag", *MIXINS)
 
 
 def _enum(kind, members, declaration=""):
     """Members are words such as ``A``, ``Z:B`` (Z means B) and ``Z:B=2`` (with that number)."""
-    lines, means = [HEAD, f"@raftd.storable({declaration})", f"class Item(enum.{kind}):"], {}
+    start, form = MIXINS.get(kind, (f"(enum.{kind}):", "{}"))
+    lines, means = [HEAD, f"@raftd.storable({declaration})", f"class Item{start}"], {}
     for at, word in enumerate(members.split()):
         names, _, number = word.partition("=")
         name, _, meant = names.partition(":")
         means[name], position = meant or name, int(number or at)
         value = {"StrEnum": repr(f"v{position}"), "Flag": 1 << position, "IntFlag": 1 << position}
-        lines.append(f"    {name} = {value.get(kind, position)}")
+        lines.append(f"    {name} = {value.get(kind, form.format(position))}")
     lines += [f"MEANS = {means}", "OF = {meant: Item[name] for name, meant in MEANS.items()}"]
     if "Flag" in kind:
         lines += [
@@ -304,6 +320,6 @@ def cases():
     records = [kind for kind in RECORDS if "pydantic" not in kind or find_spec("pydantic")]
     return [
         *(case for kind in records for case in _record_cases(kind)),
-        *(case for kind in _ENUMS for case in _enum_cases(kind)),
+        *(case for kind in ENUMS for case in _enum_cases(kind)),
         *(case for kind in _DECODERS for case in _hook_cases(kind)),
     ]

@@ -23,7 +23,6 @@ _RECORDS = {
     for kind, form in (kinds.RECORDS | _FURTHER).items()
     if "pydantic" not in kind or find_spec("pydantic")
 }
-_ENUMS = "Enum", "IntEnum", "StrEnum", "Flag", "IntFlag"
 _HOOKS = {  # The data of an instance ``x``, and its first field from the data ``d``.
     "hooks": ("x.a", "d"),
     "hooks with a tuple": ("(x.a,)", "d[0]"),
@@ -55,7 +54,7 @@ class _Class:
     """A class whose second release adds a field, a member or a version of hooks."""
 
     def __init__(self, name, chance):
-        self.name, self.kind = name, chance.choice([*_RECORDS, *_ENUMS, *_HOOKS])
+        self.name, self.kind = name, chance.choice([*_RECORDS, *kinds.ENUMS, *_HOOKS])
         self.is_hashable = self.kind not in _RECORDS or _RECORDS[self.kind][2]
         self.hashes_second, self._default = True, "None"
         if "dataclass" in self.kind and chance.random() < 0.4:
@@ -68,7 +67,11 @@ class _Class:
 
     def source(self, release):
         name, kind = self.name, self.kind
-        if kind in _ENUMS:
+        if kind in kinds.MIXINS:
+            start, form = kinds.MIXINS[kind]
+            members = [f"    {each} = {form.format(ord(each))}" for each in self.members(release)]
+            return "\n".join(["@raftd.storable", f"class {name}{start}", *members])
+        if kind in kinds.ENUMS:
             return f"{name} = raftd.storable(enum.{kind}({name!r}, {[*self.members(release)]}))"
         decorator, bases, _ = _RECORDS.get(kind, _RECORDS["frozen dataclass"])
         lines = ["import pydantic" * ("pydantic" in kind), decorator, f"class {name}({bases}):"]
@@ -153,7 +156,7 @@ class Run:
         if not (usable := [each for each in self._classes if each.is_hashable or not is_key]):
             return chance.choices(_SCALARS, k=count)
         chosen = chance.choice(usable)
-        if chosen.kind in _ENUMS:
+        if chosen.kind in kinds.ENUMS:
             names = [f"{chosen.name}.{member}" for member in chosen.members(self._release)]
             most = 2 if "Flag" in chosen.kind else 1
             return ["|".join(chance.choices(names, k=most)) for _ in range(count)]
