@@ -66,7 +66,7 @@ def test_a_bad_call_ends_only_itself(peer):
     for path, body, headers, status, text in (
         (PUT, A_PUT[:-1], {}, "3", "cut short"),
         (PUT, b"", {}, "3", "cut short"),
-        (PUT, b"\0\0\0\0\1\xff", {}, "3", "no PutRequest"),
+        (PUT, b"\0\0\0\0\1\xff", {}, "3", "not a valid PutRequest"),
         (PUT, framed(zipped, 1), {}, "12", "compressed"),
         (PUT, framed(zipped, 1), {"grpc_encoding": "snappy"}, "12", "gzip"),
         (PUT, framed(zipped[:-1], 1), with_gzip, "3", "gzip"),
