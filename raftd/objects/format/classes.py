@@ -158,7 +158,9 @@ class Enum(Form):
             return _with_aliases(self, dict.fromkeys(members, Part()))
         # Not ``value``, which ``__new__`` may set to anything.
         plain: _Hook = str.__str__ if base is str else base
-        parts = {name: Part(text(plain(each)), is_fixed=True) for name, each in members.items()}
+        # A container may hold a path or a date, and so be another one at each start.
+        is_fixed = base in (int, float, str)
+        parts = {name: Part(text(plain(each)), is_fixed=is_fixed) for name, each in members.items()}
         return _with_aliases(self, parts)
 
 

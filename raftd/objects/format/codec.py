@@ -26,11 +26,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
 from raftd.objects.format import carried, classes, instances, placeholders, standard_types
-from raftd.objects.format.features import OUTSIDE, applying, using
+from raftd.objects.format.features import OUTSIDE, applying, using, using_schemas
 from raftd.objects.format.instances import Stored
 from raftd.objects.format.nesting import parse_without_stack
 from raftd.objects.format.notes import CARRIED, EXACT, NAMES, VERSION
@@ -240,12 +240,13 @@ def parse_text(text: str) -> Any:
 def own_schema(form: classes.Form) -> Schema:
     """Return the schema of a class as this program has it."""
     if form.schema is None:
+        text = partial(instances.tried, text_of)  # The program may never store such a value.
         outer, applying.version = applying.version, 0  # Its factories get no recorded defaults.
         try:
-            with using(OUTSIDE):
+            with using(OUTSIDE), using_schemas({}):  # These would give sets another order.
                 own = getattr(form.kind.__hash__, "__wrapped__", form.kind.__hash__)
                 hashing = "" if own is None else "identity" if own is object.__hash__ else "value"
-                form.schema = Schema(form.family, form.parts(text_of), hashing=hashing)
+                form.schema = Schema(form.family, form.parts(text), hashing=hashing)
         finally:
             applying.version = outer
     return form.schema

@@ -98,16 +98,16 @@ def _lowest_version(form: classes.Hooks, value: Any, text: Text, parse: Parse) -
 
     applying.compares_hooks, applying.chosen_hooks = True, None
     try:
-        if (whole := _tried(written, value, newest)) is None:
+        if (whole := tried(written, value, newest)) is None:
             applying.chosen_hooks = chosen
-        lowest = next((n for n in range(1, newest) if _tried(is_lossless, n, whole)), newest)
+        lowest = next((n for n in range(1, newest) if tried(is_lossless, n, whole)), newest)
         chosen[id(value)] = lowest, value
         return lowest
     finally:
         applying.compares_hooks, applying.chosen_hooks = outer
 
 
-def _tried(function: Callable[..., Any], *args: Any) -> Any:
+def tried(function: Callable[..., Any], *args: Any) -> Any:
     """Return None if the hooks that a function calls cannot express the value."""
     try:
         return function(*args)

@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, time
 from decimal import Decimal
+from enum import Enum
 from typing import Any, Final
 
 from raftd.objects.format import classes, instances, schemas
@@ -75,7 +76,13 @@ def _canonical(item: Any) -> Any:
     kind: Any = type(item)
     if kind is str:
         return item
-    found = applying.schemas and kind.__hash__ and instances.identity(item, text_of, parse_text)
+    may_have_key = applying.schemas and (kind.__hash__ or issubclass(kind, Enum))
+    found = may_have_key and instances.identity(item, text_of, parse_text)
+    part = found and found[0].family == schemas.ENUM and found[0].parts.get(found[1].data)
+    if part and part.first and (kind is Unknown or not part.is_fixed):
+        plain = parse_text(part.first)
+        if type(plain) is not float or plain.is_integer():  # A fraction has the key of its name.
+            return _canonical(plain)
     # A subclass of a JSON type equals a value of that type, which its key must then be.
     if found and (found[0].family in schemas.RECORDS or not issubclass(kind, classes.KEY_TYPES)):
         return _recorded(item, *found)
@@ -104,10 +111,6 @@ def _recorded(item: Any, schema: Schema, stored: Stored) -> Any:
             return data
         data, later = instances.later_flags(stored, schema)
         notes = {NAMES: later} if later else {}
-    elif schema.family == schemas.ENUM and (part := schema.parts.get(data)) and part.first:
-        plain = parse_text(part.first)
-        if type(plain) is not float or plain.is_integer():  # A fraction has the key of its name.
-            return _canonical(plain)
     return Unknown([name, data], notes)
 
 

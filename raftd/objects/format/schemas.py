@@ -261,7 +261,21 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
         for key, part in own.parts.items()
         if recorded.parts.get(key, part) != part
     )
-    return next(filter(None, changes), "") or _reordered(name, recorded, own)
+    why = next(filter(None, changes), "")
+    return why or _shared_key(name, recorded, own) or _reordered(name, recorded, own)
+
+
+def _shared_key(name: str, recorded: Schema, own: Schema) -> str:
+    """Check that different members of an enum stay apart in a set, by their first values."""
+    holders: dict[str | None, str] = {}
+    for key, part in own.parts.items() if own.family == ENUM else ():
+        first = recorded.parts.get(key, part).first
+        if own.parts[other := holders.setdefault(first, key)].first != part.first:
+            return (
+                f"{name}.{other} and {name}.{key} both began as {first}, so a set could not tell"
+                " them apart; give the older one its earlier value, or the newer one another"
+            )
+    return ""
 
 
 def _without_indirect(name: str, recorded: Part) -> str:
@@ -315,7 +329,8 @@ def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
             f" members only; give it init={recorded.is_copied}, and add another field"
         )
     if schema.family not in RECORDS:
-        if (own.is_fixed or recorded.is_fixed) and own.first != recorded.first:
+        is_fixed = own.is_fixed or recorded.is_fixed or not (own.first and recorded.first)
+        if is_fixed and own.first != recorded.first:
             return (
                 f"{name} equals {own.first or 'no value'} instead of {recorded.first or 'none'},"
                 " which stored keys rely on; give it its earlier value"

@@ -18,9 +18,11 @@ SAFE, REFUSED = "safe", "refused"
 IF_STORED = "refused while a stored value needs it"
 
 HEAD = """
-import collections, copy, dataclasses, enum, functools, pickle, typing
+import collections, copy, dataclasses, enum, functools, pickle, typing, uuid
 from decimal import Decimal
 import raftd
+PATH = "/releases/" + uuid.uuid4().hex
+NamedPair = collections.namedtuple('NamedPair', 'x y')
 """
 
 
@@ -210,8 +212,9 @@ def _record_cases(kind):
 MIXINS = {
     "enum of floats": ("(float, enum.Enum):", "{} / 2"),
     "enum of tuples": ("(tuple, enum.Enum):", "{}, 'é'"),
-    "enum of named tuples": ("(collections.namedtuple('Pair', 'x y'), enum.Enum):", "1, {}"),
+    "enum of named tuples": ("(NamedPair, enum.Enum):", "1, {}"),
     "enum of frozensets": ("(frozenset, enum.Enum):", "[{}, 'x', 'y']"),
+    "enum of paths": ("(tuple, enum.Enum):", "{}, PATH"),
     "enum of labels": (
         """(str, enum.Enum):
     def __new__(cls, label):
@@ -222,6 +225,7 @@ MIXINS = {
     ),
 }
 ENUMS = ("Enum", "IntEnum", "StrEnum", "Flag", "IntFlag", *MIXINS)
+CONTAINERS = "enum of tuples", "enum of named tuples", "enum of frozensets", "enum of paths"
 
 
 def _enum(kind, members, declaration=""):
@@ -260,10 +264,11 @@ def _enum_cases(kind):
     renaming = {"verdict": REFUSED, "advice": "renamed={'Z': 'B'}"}
     fixed = {} if kind in ("Enum", "Flag") else {"verdict": REFUSED, "advice": "its earlier value"}
     yield case("a member is added", "A B C D", **stored)
-    yield case("a member is added before the others", "D A B C", **(fixed or stored))
+    taken = stored if kind == "enum of paths" else fixed  # Its values differ at each start.
+    yield case("a member is added before the others", "D A B C", **(taken or stored))
     yield case("a member is removed", "A B", **stored)
     yield case("members are reordered", "C=2 B=1 A=0")
-    yield case("members get other values", "C A B", **fixed)
+    yield case("members get other values", "C A B", **({} if kind in CONTAINERS else fixed))
     yield case("a member is renamed", "A Z:B C", "renamed={'Z': 'B'}")
     yield case("a member gets an alias", "A B Z:B=1 C=2")
     apart, merged = _enum(kind, "A B C"), _enum(kind, "A B C:B=1")
