@@ -1,6 +1,7 @@
 """Decides whether this member's classes can serve the stored data, before it does."""
 
 import json
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from decimal import localcontext
@@ -34,6 +35,9 @@ _SAMPLES: Final = 10
 """Stored values on which the hooks of a class are tried."""
 
 _STEP_VALUES: Final = 50
+
+_HASHED: Final = re.compile(r'\{"\$raftd":\["[\w ]*(set|[dD]ict|Counter)"')
+"""The start of a set, or of a dict whose keys need not be strings."""
 
 _Found = tuple[str, Stored, bool]
 """The attribute that holds an instance, the instance as JSON, and whether it is in a set or key."""
@@ -112,6 +116,8 @@ class _Admission:
                     yield self._default_in_new_value(name, key, default)
                 if key not in own[name].parts and not part.is_retired:
                     yield self._missing_part(name, schema, key)
+            if schema.family == schemas.ENUM:
+                yield self._merged_keys(name, schema, own[name])
             yield from self._changed_aliases(name, schema, own[name])
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield self._changed_hooks(form)
@@ -123,6 +129,24 @@ class _Admission:
                     yield self._hidden_extra(name, key)
             if isinstance(form, classes.Record) and schema.family == schemas.DATACLASS:
                 yield from self._name_clashes(form, schema, own[name])
+
+    def _merged_keys(self, name: str, schema: Schema, own: Schema) -> str:
+        """Look for a member whose other value makes it equal to a plain key beside it."""
+        changed = {
+            k for k, part in own.parts.items() if schema.parts.get(k, part).first != part.first
+        }
+        for where, text, _ in self._rows(name) if changed else ():
+            for found in _hashed_in(text):
+                members = {
+                    one.data for one, is_key in _walk(found, name, False) if is_key
+                } & changed
+                if members and len(parse_text(json.dumps(found))) < len(found[TAG][-1]):
+                    return (
+                        f"with the new value of {name}.{' or '.join(sorted(members))}, two keys or"
+                        f" items of a set in {where} would become one; give it its earlier value,"
+                        " and first remove one of them"
+                    )
+        return ""
 
     def _changed_aliases(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         if schema.family not in schemas.RECORDS:
@@ -328,6 +352,12 @@ class _Admission:
                     is_item = marker is not None and not marker.startswith(b"@object")
                     where = path if is_item else join(path, key)
                     yield where, text, path in sets
+
+
+def _hashed_in(row: bytes) -> Iterator[Any]:
+    """Yield those sets and dicts of a row whose keys may be instances, as parsed JSON."""
+    text, read = row.decode(), json.JSONDecoder().raw_decode
+    return (read(text, found.start())[0] for found in _HASHED.finditer(text))
 
 
 def _test_for(default: str | None) -> Callable[[Any], bool]:

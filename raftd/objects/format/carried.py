@@ -284,8 +284,7 @@ def _compares_fields(method: Any) -> bool:
     method = inspect.unwrap(method, stop=lambda each: not inspect.isfunction(each))
     if not inspect.isfunction(method):
         return getattr(method, "__objclass__", None) is tuple
-    is_from_dataclass = method.__code__.co_qualname.startswith("__create_fn__.")
-    return is_from_dataclass or method.__module__ == "pydantic.main"
+    return classes.is_generated(method) or method.__module__ == "pydantic.main"
 
 
 def _hidden(one: Any, other: Any) -> list[list[Any]]:

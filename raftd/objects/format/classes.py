@@ -225,10 +225,12 @@ class Record(Form):
     Attributes:
         keeps_attributes: It stores other attributes than its fields, too.
         is_ordered: Its instances are sorted by the positions of their fields.
+        class_defaults: The fields for which `defaults` has put a descriptor into the class.
     """
 
     keeps_attributes = False
     is_ordered = False
+    class_defaults: tuple[str, ...] = ()
 
     def __init__(self, kind: type, name: str, renamed: Mapping[str, str]) -> None:
         super().__init__(kind, name, renamed)
@@ -350,7 +352,7 @@ class Record(Form):
                 is_copied=self._is_copied(name),
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.
-                is_fixed=not (has_factory or self.is_argument(self.own_name(name))),
+                is_fixed=not (has_factory or self._can_follow(self.own_name(name))),
                 type="" if field is None else pydantic_fields.type_name(hint, BY_TYPE),
                 is_indirect=self._is_indirect(name),
                 is_unstorable=has_value and default is None,
@@ -373,9 +375,9 @@ class Record(Form):
     def _is_copied(self, name: str) -> bool:
         return True
 
-    def is_argument(self, own: str) -> bool:
-        """Return whether the constructor can be given another value than the default."""
-        return bool(self.keywords(own))
+    def _can_follow(self, own: str) -> bool:
+        """Return whether `defaults` can give new instances another default than the class has."""
+        return self.validates or is_generated(self.kind.__init__) or bool(self.keywords(own))
 
     def keywords(self, own: str) -> list[str]:
         """Return the keywords by which the constructor takes a field."""
@@ -384,6 +386,12 @@ class Record(Form):
             parameter = inspect.signature(self.kind).parameters.get(own)
             return [own] if parameter and parameter.kind is not parameter.POSITIONAL_ONLY else []
         return pydantic_fields.keywords(self.kind, own, field)
+
+
+def is_generated(method: Any) -> bool:
+    """Return whether ``dataclasses`` has written a method."""
+    method = inspect.unwrap(method, stop=lambda each: not inspect.isfunction(each))
+    return inspect.isfunction(method) and method.__code__.co_qualname.startswith("__create_fn__.")
 
 
 def _or_none(value: Any) -> Any:
@@ -437,6 +445,8 @@ class _Dataclass(Record):
     def _fields_of(self, value: Any) -> dict[str, Any]:
         attributes = vars(value) if self.keeps_attributes else {}
         data = self._own_defaults | {k: v for k, v in attributes.items() if k not in self._caches}
+        for name in self.class_defaults:
+            data[name] = getattr(value, name)
         for name, slot in self._slots.items():
             with suppress(AttributeError):
                 data[name] = slot.__get__(value)
@@ -507,9 +517,6 @@ class Model(Record):
             }
         )
         return instance
-
-    def is_argument(self, own: str) -> bool:
-        return own not in self.kind.__private_attributes__
 
 
 @overload

@@ -8,7 +8,7 @@ and behaves as before outside replicated methods.
 import copy
 import functools
 import inspect
-from typing import Any
+from typing import Any, Final
 
 from raftd.objects.format import classes, pydantic_fields
 from raftd.objects.format.codec import own_schema, parse_text, text_of
@@ -16,6 +16,9 @@ from raftd.objects.format.features import applying
 from raftd.objects.format.instances import new_value
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.schemas import Part, Schema
+
+_pending: Final[dict[int, dict[str, Any]]] = {}
+"""By the id of a dataclass in its ``__init__``: the defaults to set before ``__post_init__``."""
 
 
 def follow(schemas: dict[str, Schema]) -> list[type]:
@@ -77,10 +80,55 @@ def _has_own_default(form: classes.Form, instance: Any, name: str) -> bool:
     return text_of(getattr(instance, name, None)) == (own and text_of(_value(own)))
 
 
+class _ClassDefault:
+    """The default of a field that ``__init__`` does not assign, so that it is not in ``vars``."""
+
+    def __init__(self, name: str, own: Any) -> None:
+        self._name, self._own = name, own
+
+    def __get__(self, instance: Any, kind: type) -> Any:
+        form = classes.BY_TYPE.get(kind)
+        # Also after the method has returned, while its values are stored.
+        schema = form and applying.transaction and applying.schemas.get(form.name)
+        part = _differences(form, schema).get(self._name) if form and schema else None
+        return self._own if part is None else _value(part.default)
+
+
+def _cover_class_defaults(form: classes.Record) -> None:
+    for stored, default in form.defaults.items():
+        name = form.own_name(stored)
+        if not form.keywords(name) and getattr(form.kind, name, None) is default:
+            setattr(form.kind, name, _ClassDefault(name, default))
+            form.class_defaults += (name,)
+
+
+def _assign_pending(instance: Any) -> None:
+    for name, value in _pending.pop(id(instance), {}).items():
+        object.__setattr__(instance, name, value)
+
+
+def _wrap_post_init(kind: Any) -> None:
+    own = vars(kind).get("__post_init__")
+
+    @functools.wraps(kind.__post_init__)
+    def post_init(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        _assign_pending(self)
+        original = own.__get__(self, type(self)) if own else super(kind, self).__post_init__
+        return original(*args, **kwargs)
+
+    kind.__post_init__ = post_init
+
+
 def _wrap_constructor(form: classes.Record) -> None:
     kind, signature = form.kind, inspect.signature(form.kind)
     is_tuple = issubclass(kind, tuple)
     original = kind.__new__ if is_tuple else kind.__init__
+    if is_generated := classes.is_generated(original):
+        _cover_class_defaults(form)
+        if hasattr(kind, "__post_init__"):
+            _wrap_post_init(kind)
+    elif form.validates:
+        return  # Its validator has the defaults.
 
     @functools.wraps(original)
     def construct(first: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -92,11 +140,18 @@ def _wrap_constructor(form: classes.Record) -> None:
             return original(first, *args, **kwargs)
         positional = set(list(signature.parameters)[: len(args)])
         arguments = {name: keywords for name in defaults if (keywords := form.keywords(name))}
-        for name, keywords in () if form.validates else arguments.items():
+        for name, keywords in arguments.items():
             if positional.isdisjoint([name, *keywords]) and kwargs.keys().isdisjoint(keywords):
                 kwargs[keywords[-1]] = _value(defaults[name].default)
+        others = defaults.keys() - arguments - set(form.class_defaults)
+        if is_generated:
+            _pending[id(first)] = {name: _value(defaults[name].default) for name in others}
+            try:
+                return original(first, *args, **kwargs)
+            finally:
+                _assign_pending(first)
         result = original(first, *args, **kwargs)
-        for name in defaults.keys() - arguments:
+        for name in others:
             if _has_own_default(form, first, name):
                 object.__setattr__(first, name, _value(defaults[name].default))
         return result

@@ -339,7 +339,7 @@ def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
         return _without_indirect(name, recorded)
     elif own.is_fixed and recorded.default is not None and own.default != recorded.default:
         return (
-            f"{name} has another default than {recorded.default}, and is not an argument of the"
-            " constructor; keep the default, and set the field in your methods"
+            f"{name} has another default than {recorded.default}, and the class's own constructor"
+            " does not take it; keep that default, or give the constructor a parameter of that name"
         )
     return ""

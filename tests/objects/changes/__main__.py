@@ -9,7 +9,16 @@ import shlex
 import sys
 import traceback
 
-from tests.objects.changes import caches, callbacks, histories, missing, pydantic_defaults, reach
+from tests.objects.changes import (
+    caches,
+    callbacks,
+    hidden_defaults,
+    histories,
+    merged_keys,
+    missing,
+    pydantic_defaults,
+    reach,
+)
 from tests.objects.changes.cluster import CLUSTER_VERSION, Wrong
 from tests.objects.changes.run import Run, combinations
 
@@ -34,6 +43,8 @@ def _trials(options):
         for name, function, arguments in (
             *reach.trials(),
             *caches.trials(),
+            *hidden_defaults.trials(),
+            *merged_keys.trials(),
             *pydantic_defaults.trials(),
         ):
             if all(text in name for text in options.only):
