@@ -225,15 +225,15 @@ class Record(Form):
     Attributes:
         keeps_attributes: It stores other attributes than its fields, too.
         is_ordered: Its instances are sorted by the positions of their fields.
-        class_defaults: The fields for which `defaults` has put a descriptor into the class.
+        class_defaults: The descriptors of `defaults`, for fields that ``__init__`` does not assign.
     """
 
     keeps_attributes = False
     is_ordered = False
-    class_defaults: tuple[str, ...] = ()
 
     def __init__(self, kind: type, name: str, renamed: Mapping[str, str]) -> None:
         super().__init__(kind, name, renamed)
+        self.class_defaults: dict[str, Any] = {}
         self._factories: dict[str, Callable[[], Any]] = {}
         self._made: dict[str, set[str | None]] = {}
 
@@ -445,8 +445,9 @@ class _Dataclass(Record):
     def _fields_of(self, value: Any) -> dict[str, Any]:
         attributes = vars(value) if self.keeps_attributes else {}
         data = self._own_defaults | {k: v for k, v in attributes.items() if k not in self._caches}
-        for name in self.class_defaults:
-            data[name] = getattr(value, name)
+        for name, default in self.class_defaults.items():
+            if name not in attributes:
+                data[name] = default.__get__(value, self.kind)
         for name, slot in self._slots.items():
             with suppress(AttributeError):
                 data[name] = slot.__get__(value)

@@ -97,9 +97,18 @@ class _ClassDefault:
 def _cover_class_defaults(form: classes.Record) -> None:
     for stored, default in form.defaults.items():
         name = form.own_name(stored)
-        if not form.keywords(name) and getattr(form.kind, name, None) is default:
-            setattr(form.kind, name, _ClassDefault(name, default))
-            form.class_defaults += (name,)
+        field = form.kind.__dataclass_fields__[name]
+        is_slot = inspect.ismemberdescriptor(getattr(form.kind, name, None))
+        if form.keywords(name) or field.default is not default or is_slot:
+            continue
+        # A new dict, since another thread may be encoding an instance.
+        form.class_defaults = form.class_defaults | {name: _ClassDefault(name, default)}
+        # In the class that declares the field, so that a constant of a subclass still hides it.
+        for base in reversed(form.kind.__mro__):
+            if getattr(base, "__dataclass_fields__", {}).get(name) is field:
+                if vars(base).get(name) is default:
+                    setattr(base, name, form.class_defaults[name])
+                break
 
 
 def _assign_pending(instance: Any) -> None:

@@ -40,6 +40,11 @@ class Child(Item):
             Item.{hook}(self, *args)
 
 @raftd.storable
+class Constant(Item):
+    if not hasattr(Item, "__slots__"):
+        {name} = 1  # Not a field, although it is the default of one release.
+
+@raftd.storable
 class Holder(pydantic.BaseModel):
     one: Item
 
@@ -58,6 +63,7 @@ class Root(raftd.Replicated):
         self.held = self.named["all"] = made = make()
         if Item.__hash__:
             self.keys.update([given, *made])
+        self.constant = [Constant(a=0), Constant(a=0).{name}]
         return [given, made, [[one == given, list(getattr(one, "__dict__", ()))] for one in made]]
 """
 
