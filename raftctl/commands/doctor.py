@@ -163,11 +163,9 @@ def _inspect_host(
     known = session.settings.sockets[0] if session.settings.sockets else ""
     name = Path(known).name.removesuffix(paths.SOCKET_SUFFIX)
     node = session.settings.id or (int(name) if name.isdigit() else 0)
-    services, only = _services(), None
+    services = _services()
     if len(services) == 1 and not (known or node or config_file or data_dir):
-        # This host has one service, so that is the node.
-        only = Path(services[0], "data")
-        node = int(only.parent.name)
+        (node,) = services  # This host has one service, so that is the node.
     if config_file and (owner := _service_of(config_file, services)) and node in (0, owner):
         node, config_file = owner, None  # The unit, not the file, has its id and paths.
     environ: dict[str, str] = {}
@@ -185,14 +183,16 @@ def _inspect_host(
         facts.start = facts.start or shlex.join(["raftd", *file, *flags])
         facts.settings, settings = _settings(file + flags if config_file else flags, environ)
     facts.node = int(settings.get("node", {}).get("id") or node)
-    used = settings.get("node", {}).get("data_dir")
+    used = settings.get("node", {}).get("data_dir") or environ.get("RAFTD_DATA_DIR")
+    if node in services and not (used or known or config_file):
+        used = f"{services[node]}/data"  # Its settings are gone, or hidden from this user.
     if environ and data_dir and used and os.path.realpath(used) != os.path.realpath(data_dir):
         differs = (
             f"the service's data directory is {used}, not {data_dir}: check its mount, "
             f"RAFTD_DATA_DIR in {unit[1]}, and this command's --data-dir"
         )
         facts.settings = [differs, *facts.settings]
-    data_dir = data_dir or (Path(used) if used else only)
+    data_dir = data_dir or (Path(used) if used else None)
     known = (
         known
         or settings.get("admin", {}).get("socket")
@@ -205,26 +205,28 @@ def _inspect_host(
         facts.data_dir = str(data_dir)
         _inspect_data(data_dir, facts)
     elif config_file is None:
-        facts.others = services
+        facts.others = list(services.values())
     findings = check_down(facts)
     if facts.data is not None and data_dir is not None:
         findings += _disk(data_dir)
     return [*findings, *_probe_members(settings)]
 
 
-def _services() -> list[str]:
-    """Return the folders of this host's services. Without their volume, they do not exist."""
+def _services() -> dict[int, str]:
+    """Return the folders of this host's services by id. Without their volume, they do not exist."""
     enabled = Path(UNITS[0]).parent.glob("*.wants/raftd@*.service")
-    ids = filter(str.isdecimal, (link.stem.removeprefix("raftd@") for link in enabled))
-    return sorted({*glob.glob(SERVICES), *(str(Path(SERVICES).with_name(one)) for one in ids)})
+    names = [link.stem.removeprefix("raftd@") for link in enabled]
+    names += map(os.path.basename, glob.glob(SERVICES))
+    ids = filter(str.isdecimal, sorted(names))
+    return {int(name): str(Path(SERVICES).with_name(name)) for name in ids}
 
 
-def _service_of(file: Path, services: Iterable[str]) -> int:
+def _service_of(file: Path, services: Iterable[int]) -> int:
     """Return the id of the service whose settings file this is; 0 if there is none."""
     if any(map(os.path.exists, UNITS)):
-        for name in filter(str.isdecimal, map(os.path.basename, services)):
-            if os.path.realpath(file) == os.path.realpath(UNIT_SETTINGS[0].format(name)):
-                return int(name)
+        for node in services:
+            if os.path.realpath(file) == os.path.realpath(UNIT_SETTINGS[0].format(node)):
+                return node
     return 0
 
 
@@ -281,7 +283,15 @@ def _settings(
 
 
 def _inspect_data(folder: Path, facts: DownNode) -> None:
-    if not folder.is_dir() or not any(folder.iterdir()):
+    try:
+        names = os.listdir(folder)
+    except (FileNotFoundError, NotADirectoryError):
+        names = []
+    except OSError as error:
+        facts.data_code = "DENIED" if isinstance(error, PermissionError) else "FILE"
+        facts.data_text = f"cannot read {folder}: {error.strerror}"
+        return
+    if not names:
         facts.data_code = "MISSING"
         return
     try:

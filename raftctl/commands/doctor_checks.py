@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftctl.commands.cluster_version import cluster_version_advice, cluster_version_text
 from raftctl.commands.snapshot_size import near_limit
+from raftctl.errors import ExitCode
 from raftctl.options import DURATION
 from raftctl.output import format_bytes, format_ids, format_ms
 from raftwire.errors import SALVAGE, SORT_OUT, in_lines, lines_of
@@ -519,6 +520,10 @@ def check_down(facts: DownNode) -> list[Finding]:
 
 def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
     """Yield the problems that keep the node from running, in the order in which to fix them."""
+    if facts.data_code == "DENIED":
+        advice = "run raftctl doctor as root, or as the user that raftd runs as"
+        yield Finding("data", FAIL, facts.data_text, advice)
+        return
     for problem in facts.settings:
         yield Finding("settings", FAIL, problem, f"correct that, then {start}")
     if facts.data_code == "LOCKED":
@@ -539,12 +544,15 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
         )
         return
     stopped = facts.stopped
-    if stopped is not None and stopped["status"]:
+    # A start that refused its settings has not looked at the data.
+    by_settings = stopped is not None and stopped["status"] == ExitCode.USAGE
+    if stopped is not None and stopped["status"] and not (by_settings and facts.settings):
         when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(stopped["time_ms"] / 1000))
         reason, steps = _split(stopped["reason"])
         advice = stopped["advice"] or steps or f"correct that; then {start}"
         yield Finding("stopped", FAIL, f"raftd stopped at {when}: {reason}", advice)
-        return
+        if not by_settings:
+            return
     if facts.data_code == "MISSING":
         advice = in_lines(
             "if the node has run before: mount its disk, or name the right --data-dir",

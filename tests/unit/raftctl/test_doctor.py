@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import errno
+import json
+import os
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -320,3 +323,42 @@ def test_a_service_would_not_start_on_another_directory(service: Path) -> None:
     assert f"{own}, not {other}" in doctor._inspect_host(session, error, None, other)[0].text
     other.symlink_to(own)
     assert doctor._inspect_host(session, error, None, other)[0].check == "data"
+
+
+def inspected(node: int | None = None, file: Path | None = None) -> list[Finding]:
+    error = CtlError(Code.CONNECT, "no raftd runs on this host.")
+    return doctor._inspect_host(Session(Settings(id=node)), error, file, None)
+
+
+def test_a_user_without_rights_is_sent_to_root(
+    service: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data, listdir = service.parent / "volume/8/data", os.listdir
+    data.mkdir(parents=True)
+    for hidden in (service, service.with_name("variables")):
+        hidden.unlink()
+
+    def denied(path: Path) -> list[str]:
+        if Path(path) == data:
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return listdir(path)
+
+    monkeypatch.setattr(os, "listdir", denied)
+    monkeypatch.setattr(doctor.paths, "find_socket", lambda _: f"{service.parent}/8.sock")
+    for findings in (inspected(), inspected(8), inspected(file=service)):
+        assert "as root" in findings[0].advice
+
+
+def test_a_folder_that_was_set_aside_is_not_a_service(service: Path) -> None:
+    (service.parent / "volume/8.old").mkdir(parents=True)
+    assert "mount its disk" in inspected()[0].advice
+
+
+def test_a_start_with_wrong_settings_hides_no_missing_volume(service: Path) -> None:
+    service.with_name("8.sock.stopped").write_text(json.dumps(stopped(2, "not valid TOML")))
+    assert [one.check for one in inspected()] == ["stopped", "data", "raftd"]
+
+
+def test_wrong_settings_are_reported_once() -> None:
+    facts = DownNode(settings=["a typo"], data=DATA, stopped=stopped(2, "a typo"))
+    assert [one.check for one in check_down(facts)] == ["settings", "raftd"]
