@@ -5,7 +5,7 @@ import importlib.util
 import os
 import socket
 import stat
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -113,7 +113,7 @@ def check_restart(running: DaemonConfig, config: DaemonConfig, token: bytes | No
     return [
         *problems,
         *_check_admin_socket(config, running=config.admin_socket == running.admin_socket),
-        *_check_ports(config, own.__contains__, skip=_ports_of(running).values()),
+        *_check_ports(config, own.__contains__),
         *_check_process(config),
     ]
 
@@ -275,12 +275,10 @@ def _ports_of(config: DaemonConfig) -> dict[str, str]:
     return {flag: address for flag, address in addresses.items() if address is not None}
 
 
-def _check_ports(
-    config: DaemonConfig, is_own: Callable[[int], bool], skip: Container[str] = ()
-) -> Iterator[str]:
+def _check_ports(config: DaemonConfig, is_own: Callable[[int], bool]) -> Iterator[str]:
     yield from shared_ports(_ports_of(config), _resolve)
     for flag, address in _ports_of(config).items():
-        if address in skip or (error := _bind_error(address)) is None:
+        if (error := _bind_error(address)) is None:
             continue
         if error.errno == errno.EADDRINUSE:
             if not is_own(split_address(address)[1]):

@@ -1,5 +1,6 @@
 """Settings as people type and save them, and --check-config against a real start."""
 
+import errno
 import socket
 import subprocess
 import sys
@@ -201,3 +202,17 @@ def test_check_config_refuses_data_that_was_found_damaged(stopped):
     folder, arguments = stopped
     record_damage(folder / "1", "a table is damaged")
     assert "a table is damaged" in check(*arguments).stderr
+
+
+def test_an_address_that_the_host_has_lost_prevents_a_restart(tmp_path, monkeypatch):
+    def lost(*_):
+        raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
+
+    monkeypatch.chdir(tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as own:
+        peers = f"1=127.0.0.1:{own.getsockname()[1]}"
+        running = settings(peers=peers, data_dir="data", admin_socket="s")
+        assert check_restart(running, running, None) == []
+        monkeypatch.setattr(socket.socket, "bind", lost)
+        (problem,) = check_restart(running, running, None)
+        assert "cannot listen on --listen" in problem
