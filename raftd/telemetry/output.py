@@ -131,7 +131,8 @@ def _relay_to_stderr() -> int:
     source, sink = os.pipe()
     try:
         actions = [(os.POSIX_SPAWN_DUP2, source, 0), (os.POSIX_SPAWN_DUP2, 2, 1)]
-        os.posix_spawn("/bin/cat", ["cat"], {}, file_actions=actions, setsid=True)
+        # Not `setsid`, which portable builds of Python lack, such as those of conda.
+        os.posix_spawn("/bin/cat", ["cat"], {}, file_actions=actions, setpgroup=0)
     except (OSError, NotImplementedError):
         os.close(sink)
         return 2

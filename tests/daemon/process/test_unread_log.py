@@ -106,3 +106,28 @@ def test_a_shared_socket_keeps_its_mode_and_gets_the_stacks(short_dir, end):
         shared.close()
         # It is read to its end, so no process that has the socket is left.
         assert ("Fatal Python error" in lines.read()) == (end == signal.SIGABRT)
+
+
+_WITHOUT_SETSID = """
+import os
+from raftd.telemetry.output import nonblocking_stderr
+
+def spawn(*arguments, setsid=False, real=os.posix_spawn, **options):
+    if setsid:
+        raise NotImplementedError("posix_spawn: setsid unavailable on this platform")
+    return real(*arguments, **options)
+
+os.posix_spawn = spawn
+stacks = nonblocking_stderr()
+os.write(stacks, b"blocks" if os.get_blocking(stacks) else b"does not block")
+"""
+
+
+def test_stacks_do_not_block_in_a_python_that_was_built_for_an_old_libc():
+    ours, shared = socket.socketpair()
+    ours.settimeout(DEADLINE)
+    with ours, ours.makefile() as text:
+        with shared:
+            command = [sys.executable, "-c", _WITHOUT_SETSID]
+            subprocess.run(command, env=environment(), stderr=shared, check=True)
+        assert text.read() == "does not block"
