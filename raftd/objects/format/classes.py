@@ -11,7 +11,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
-from types import MemberDescriptorType
+from types import MemberDescriptorType, MethodType
 from typing import Any, Final, TypeVar, overload
 
 from raftd.objects.format import pydantic_fields, schemas, standard_types
@@ -239,8 +239,9 @@ class Record(Form):
 
     @property
     def validates(self) -> bool:
-        """Whether it is a model or a dataclass of pydantic."""
-        return isinstance(self, Model) or bool(getattr(self.kind, "__pydantic_fields__", None))
+        """Whether it is a model or a dataclass of pydantic, and not a plain one that extends it."""
+        has_fields = bool(getattr(self.kind, "__pydantic_fields__", None))
+        return isinstance(self, Model) or (has_fields and not is_generated(self.kind.__init__))
 
     @cached_property
     def _validated(self) -> dict[str, Any]:
@@ -377,15 +378,18 @@ class Record(Form):
 
     def _can_follow(self, own: str) -> bool:
         """Return whether `defaults` can give new instances another default than the class has."""
-        return self.validates or is_generated(self.kind.__init__) or bool(self.keywords(own))
+        return self.validates or is_generated(self.kind.__init__) or self.takes(own)
 
-    def keywords(self, own: str) -> list[str]:
-        """Return the keywords by which the constructor takes a field."""
-        field = getattr(self.kind, "__pydantic_fields__", {}).get(own)
-        if field is None or field.validation_alias is None or field.init is False:
-            parameter = inspect.signature(self.kind).parameters.get(own)
-            return [own] if parameter and parameter.kind is not parameter.POSITIONAL_ONLY else []
-        return pydantic_fields.keywords(self.kind, own, field)
+    def takes(self, own: str) -> bool:
+        """Return whether a constructor that is not pydantic's takes a field as a keyword."""
+        parameter = self.parameters.get(own)
+        return parameter is not None and parameter.kind is not parameter.POSITIONAL_ONLY
+
+    @cached_property
+    def parameters(self) -> dict[str, inspect.Parameter]:
+        """Those of the constructor; the class may have inherited another ``__signature__``."""
+        constructor = self.kind.__new__ if issubclass(self.kind, tuple) else self.kind.__init__
+        return dict(inspect.signature(MethodType(constructor, self.kind)).parameters)
 
 
 def is_generated(method: Any) -> bool:

@@ -8,7 +8,7 @@ and behaves as before outside replicated methods.
 import copy
 import functools
 import inspect
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from raftd.objects.format import classes, pydantic_fields
 from raftd.objects.format.codec import own_schema, parse_text, text_of
@@ -99,7 +99,7 @@ def _cover_class_defaults(form: classes.Record) -> None:
         name = form.own_name(stored)
         field = form.kind.__dataclass_fields__[name]
         is_slot = inspect.ismemberdescriptor(getattr(form.kind, name, None))
-        if form.keywords(name) or field.default is not default or is_slot:
+        if form.takes(name) or field.default is not default or is_slot:
             continue
         # A new dict, since another thread may be encoding an instance.
         form.class_defaults = form.class_defaults | {name: _ClassDefault(name, default)}
@@ -113,7 +113,10 @@ def _cover_class_defaults(form: classes.Record) -> None:
 
 def _assign_pending(instance: Any) -> None:
     for name, value in _pending.pop(id(instance), {}).items():
-        object.__setattr__(instance, name, value)
+        # The ``__init__`` of a base with slots assigns even a field that the class has.
+        in_class = name in cast(classes.Record, classes.BY_TYPE[type(instance)]).class_defaults
+        if not in_class or name in getattr(instance, "__dict__", ()):
+            object.__setattr__(instance, name, value)
 
 
 def _wrap_post_init(kind: Any) -> None:
@@ -129,7 +132,7 @@ def _wrap_post_init(kind: Any) -> None:
 
 
 def _wrap_constructor(form: classes.Record) -> None:
-    kind, signature = form.kind, inspect.signature(form.kind)
+    kind = form.kind
     is_tuple = issubclass(kind, tuple)
     original = kind.__new__ if is_tuple else kind.__init__
     if is_generated := classes.is_generated(original):
@@ -147,12 +150,10 @@ def _wrap_constructor(form: classes.Record) -> None:
         defaults = {name: part for name, part in defaults.items() if not part.is_indirect}
         if not defaults:
             return original(first, *args, **kwargs)
-        positional = set(list(signature.parameters)[: len(args)])
-        arguments = {name: keywords for name in defaults if (keywords := form.keywords(name))}
-        for name, keywords in arguments.items():
-            if positional.isdisjoint([name, *keywords]) and kwargs.keys().isdisjoint(keywords):
-                kwargs[keywords[-1]] = _value(defaults[name].default)
-        others = defaults.keys() - arguments - set(form.class_defaults)
+        given = {*list(form.parameters)[: len(args)], *kwargs}
+        omitted = [name for name in defaults if form.takes(name) and name not in given]
+        kwargs |= {name: _value(defaults[name].default) for name in omitted}
+        others = [name for name in defaults if not form.takes(name)]
         if is_generated:
             _pending[id(first)] = {name: _value(defaults[name].default) for name in others}
             try:

@@ -115,16 +115,6 @@ def _layers(node: Any) -> Iterator[Any]:
         node = node.get("schema")
 
 
-def keywords(kind: type, own: str, field: Any) -> list[str]:
-    """Return the keywords by which a constructor takes a field that has an alias."""
-    config, alias = getattr(kind, "__pydantic_config__", {}), field.validation_alias
-    aliases = getattr(alias, "choices", [alias]) * config.get("validate_by_alias", True)
-    by_name = config.get("populate_by_name") or config.get("validate_by_name") or not aliases
-    # The last one yields to all others, also to a path into another argument.
-    found = [*aliases, own] if by_name else aliases
-    return [each for each in found if type(each) is str] if type(found[-1]) is str else []
-
-
 def is_given(name: str, field: Any, values: dict[str, Any]) -> bool:
     """Return whether ``model_construct`` finds a field among its keywords."""
     alias, missing = field.validation_alias, sys.modules["pydantic_core"].PydanticUndefined
@@ -152,9 +142,13 @@ class Validators:
     ) -> None:
         self._holder, self._differing, self._default = holder, differing, default
         self._schema = dict(holder.__pydantic_core_schema__)  # This ends a deferred build.
+        # The subclass of a dataclass has the schema of its base, unless it is decorated too.
+        self._base = next(k for k in holder.__mro__ if "__pydantic_core_schema__" in vars(k))
         self._configs: dict[Any, Any] = {}  # Of each class that it builds.
         self._rewrite(self._schema)
-        self._by_fields: dict[tuple[Any, ...], Any] = {(): holder.__pydantic_validator__}
+        own = holder.__pydantic_validator__
+        own = own._by_fields[()] if type(own) is Validators else own
+        self._by_fields: dict[tuple[Any, ...], Any] = {(): own}
 
     def __getattr__(self, name: str) -> Any:
         if name[0] == "_":
@@ -172,8 +166,9 @@ class Validators:
         if type(node) is not dict:
             return node
         if isinstance(kind := node.get("cls", node.get("function")), type):
-            owner = kind
-            self._configs[kind] = self._configs.get(kind) or node.get("config")
+            owner = self._holder if kind is self._base else kind
+            config = self._configs.get(kind) or node.get("config")
+            self._configs[kind] = self._configs[owner] = config
         made = {
             key: each if node.get("type") == key == "default" else self._rewrite(each, owner, key)
             for key, each in node.items()
@@ -221,4 +216,4 @@ def redirect_defaults(
 
 
 def is_redirected(holder: Any) -> bool:
-    return type(holder.__pydantic_validator__) is Validators
+    return type(vars(holder).get("__pydantic_validator__")) is Validators

@@ -18,6 +18,7 @@ from tests.objects.changes import (
     missing,
     pydantic_defaults,
     reach,
+    subclasses,
 )
 from tests.objects.changes.cluster import CLUSTER_VERSION, Wrong
 from tests.objects.changes.run import Run, combinations
@@ -46,6 +47,7 @@ def _trials(options):
             *hidden_defaults.trials(),
             *merged_keys.trials(),
             *pydantic_defaults.trials(),
+            *subclasses.trials(),
         ):
             if all(text in name for text in options.only):
                 yield name, options.first, function, arguments
