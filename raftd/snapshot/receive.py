@@ -94,6 +94,8 @@ class Receiver:
 
     async def _run(self, session: "SnapshotSession") -> None:
         """Receive and install the offered file, and report the outcome to the sender."""
+        # Not earlier: a task that is cancelled before its first step runs no `finally`.
+        keepalive = asyncio.create_task(session.send_keepalives())
         try:
             manifest = _parse_offer(session, (await session.next("offer")).offer)
             if not session.repairs:
@@ -121,7 +123,7 @@ class Receiver:
             if session.installing:
                 self._node.fail(error)
         finally:
-            session.keepalive.cancel()
+            keepalive.cancel()
             if self._session is session:
                 self._session = None
         if not reason:
@@ -323,7 +325,6 @@ class SnapshotSession(Session):
         self._discarding = False
         self._offset = 0
         self._frames: asyncio.Queue[PeerFrame] = asyncio.Queue()
-        self.keepalive = asyncio.create_task(self._send_keepalives())
         self._task = receiver.start(self)
 
     def frame(self, frame: PeerFrame) -> bool:
@@ -368,7 +369,8 @@ class SnapshotSession(Session):
         self._offset = offset
         self.wire.send(PeerFrame(resume=SnapshotResume(offset=offset)))
 
-    async def _send_keepalives(self) -> None:
+    async def send_keepalives(self) -> None:
+        """Tell the sender that its file is still being installed, until this is cancelled."""
         while True:
             await asyncio.sleep(ALIVE_SECONDS)
             if self.installing:
