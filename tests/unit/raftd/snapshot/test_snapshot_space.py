@@ -50,7 +50,9 @@ def session_offering(file):
         message=message.SerializeToString(), id=file.id, size=file.size, sha256=file.sha256
     )
     frames = AsyncMock(return_value=PeerFrame(offer=offer))
-    return Mock(peer_id=2, message=Message(), installing=True, next=frames)
+    return Mock(
+        peer_id=2, message=Message(), installing=True, next=frames, send_keepalives=AsyncMock()
+    )
 
 
 @pytest.mark.parametrize("failed", [False, True])
