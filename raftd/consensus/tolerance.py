@@ -156,7 +156,8 @@ def lag_advice(facts: Facts, member: int) -> str:
         return f"on node {member}: {failure.advice}"
     return (
         f"stop no other member until node {member} has caught up; if `raftctl progress` shows no "
-        "progress, check its disk and link, and --snapshot-rate on the leader"
+        "progress, read its error log, and check its disk, its link and --snapshot-rate on the "
+        "leader"
     )
 
 
