@@ -405,10 +405,17 @@ class Inbound:
             connection.source = host.removeprefix("::ffff:")
             connection.peer = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.admit(connection)
+
+        def ended(task: asyncio.Task[None]) -> None:
+            self._tasks.discard(task)
+            if task.cancelled():  # Perhaps before its first step.
+                self.forget(connection)
+                sock.close()
+
         task = asyncio.create_task(self._handshake(sock, connection), name="handshake")
         connection.handshake = task
         self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(ended)
 
     async def _handshake(self, sock: socket.socket, connection: Connection) -> None:
         try:
@@ -426,10 +433,6 @@ class Inbound:
                 connection.tls_failed(why_not(error))
             self.forget(connection)
             sock.close()
-        except asyncio.CancelledError:
-            self.forget(connection)
-            sock.close()
-            raise
 
     def enforce_budget(self) -> None:
         """Close connections until the partial frames fit in their budget.

@@ -257,3 +257,20 @@ def test_a_name_may_also_have_an_address_that_this_host_lacks(
     del found[1]
     with pytest.raises(OSError, match="assign"):
         asyncio.run(count())
+
+
+@pytest.mark.parametrize("turns", [0, 1, 2, 3])
+def test_close_ends_a_connection_that_has_just_been_accepted(turns):
+    async def run(accepted):
+        inbound = Inbound(Members(), MagicMock())
+        inbound._connected(accepted, "")
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        inbound.close()
+        for _ in range(5):
+            await asyncio.sleep(0)
+        assert accepted.fileno() == -1
+
+    accepted, peer = socket.socketpair()
+    with accepted, peer:
+        asyncio.run(run(accepted))
