@@ -271,5 +271,8 @@ class Sender:
 
     def close(self) -> None:
         """Cancel all transfers."""
-        for _, task in list(self._tasks.values()):
+        for _, task in self._tasks.values():
             task.cancel()
+        # A task that is cancelled before its first step would keep its place.
+        self._tasks.clear()
+        self.transfers.clear()
