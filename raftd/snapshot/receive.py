@@ -47,8 +47,8 @@ _INSTALL_SECONDS: Final = 120.0
 class Receiver:
     """Receives snapshots, one at a time.
 
-    It calls ``received`` with the id of each complete file, and ``installed`` after each
-    installation.
+    It calls ``received`` with the id of each file whose last chunk has arrived, and ``installed``
+    after each installation.
     """
 
     def __init__(
@@ -241,11 +241,14 @@ class Receiver:
                     unsynced = 0
                     await self._threads.run(receiver.settle)
             session.begin_install(receiver.offset)
+            # Durable before the file has its name, or a restart could take it for the node's own.
+            self._received(manifest.id)
+            await self._threads.run(self._store.kv.sync)
             file = await self._threads.run(receiver.finish)
         except OSError:
             self._files.drop(manifest.id)  # The disk may be full, or the part unreadable.
             raise
-        self._received(file.id)
+        self._received(file.id)  # It comes from the contents, and may not be the announced one.
         self._files.add(file)
         return file
 

@@ -5,6 +5,7 @@ periodically if configured.
 """
 
 import os
+from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 
@@ -23,6 +24,8 @@ from raftd.snapshot.make import SnapshotMaker
 from raftd.snapshot.receive import Receiver, SnapshotSession
 from raftd.snapshot.repair import Repair
 from raftd.snapshot.send import Dial, Sender
+from raftd.storage.data_dir import sync_dir
+from raftd.storage.unverified import load_unverified, write_unverified
 from raftd.telemetry.timing import now_ms
 from raftd.transport.inbound import Connection
 from raftwire.errors import AdminError, Code, RemoteError
@@ -55,11 +58,12 @@ class Snapshots:
             "old snapshot not deleted", reason=str(error)
         )
         ahead = [file for file in files.list() if file.header.index > self._applier.index]
-        self._unverified = {file.id for file in ahead}
+        self._unverified = load_unverified(self._store.kv)
         """Ids of files that are not known to be of this node's state."""
+        self._add_unverified(*(file.id for file in ahead))
         self._applier.keeps_digests_at = tuple(file.header.index for file in ahead)
         # They may have outlived a later database. An outvoted node's are the majority's.
-        self._ahead_at_start = frozenset(() if node.cluster.outvoted_at else self._unverified)
+        self._found_at_start = frozenset(() if node.cluster.outvoted_at else self._unverified)
         files.is_own = self._is_own
         files.prune()  # A crash may have come first, or the limit is lower now.
         self._maker = SnapshotMaker(node, replica, files, threads)
@@ -76,7 +80,7 @@ class Snapshots:
             witnesses,
             self.repair,
             threads,
-            self._unverified.add,
+            self._add_unverified,
             self._maker.installed,
         )
         self._releases: dict[int, Timer] = {}  # Of the files of interrupted repairs, by member.
@@ -117,16 +121,34 @@ class Snapshots:
         for file in files:
             if file.header.index > self._applier.index or self._is_own(file):
                 continue
-            # A crash before its installation leaves a file that the next transfer supersedes.
-            is_superseded = file.header.index <= self._witnesses.standing.copied_at
-            if file.id in self._ahead_at_start and not is_superseded:
-                kept = keep_as_former(file.path)
-                self._node.log.warning("snapshot of lost data kept", file=str(kept))
-            else:
-                self.files.remove(file)
-        self._unverified.intersection_update(
-            file.id for file in files if file.header.index > self._applier.index
-        )
+            try:
+                self._dispose_of(file)
+            except OSError as error:
+                raise OSError(
+                    f"{file.path} may hold another state than this node's, and cannot be removed"
+                    f" ({error.strerror}); move it out of the data directory, and start the node"
+                    " again"
+                ) from error
+        self._set_unverified(file.id for file in files if file.header.index > self._applier.index)
+
+    def _dispose_of(self, file: SnapshotFile) -> None:
+        """Delete a file of another state durably, or rename it if it may be the last copy."""
+        # A crash before its installation leaves a file that the next transfer supersedes.
+        is_superseded = file.header.index <= self._witnesses.standing.copied_at
+        if file.id in self._found_at_start and not is_superseded:
+            kept = keep_as_former(file.path)
+            self._node.log.warning("snapshot of lost data kept", file=str(kept))
+        else:
+            self.files.remove(file)
+            sync_dir(self.files.directory)
+
+    def _add_unverified(self, *ids: str) -> None:
+        self._set_unverified(self._unverified.union(ids))
+
+    def _set_unverified(self, ids: Iterable[str]) -> None:
+        if (unverified := frozenset(ids)) != self._unverified:
+            self._unverified = unverified
+            write_unverified(self._store.kv, unverified)
 
     def _provide(self, request_index: int, to: int) -> Snapshot:
         """Return a snapshot for member ``to``, or start creating one if none is suitable."""

@@ -31,6 +31,7 @@ KNOWN_DATA: Final = b"known_data"
 TOKEN: Final = b"token"
 CLIENT_URLS: Final = b"client_urls"
 STANDING: Final = b"standing"
+UNVERIFIED: Final = b"unverified"
 
 SESSION_BY_KEY: Final = b"k"
 SESSION_BY_AGE: Final = b"o"
