@@ -353,7 +353,7 @@ class Record(Form):
                 is_copied=self._is_copied(name),
                 is_implied=name in self.defaults and text(self.defaults[name]) is not None,
                 # A factory may be a clock, which gives another value at each start.
-                is_fixed=not (has_factory or self._can_follow(self.own_name(name))),
+                is_fixed=not (has_factory or self._can_follow(name, text)),
                 type="" if field is None else pydantic_fields.type_name(hint, BY_TYPE),
                 is_indirect=self._is_indirect(name),
                 is_unstorable=has_value and default is None,
@@ -376,9 +376,16 @@ class Record(Form):
     def _is_copied(self, name: str) -> bool:
         return True
 
-    def _can_follow(self, own: str) -> bool:
+    def _can_follow(self, name: str, text: _Text) -> bool:
         """Return whether `defaults` can give new instances another default than the class has."""
-        return self.validates or is_generated(self.kind.__init__) or self.takes(own)
+        if self.validates or is_generated(self.kind.__init__):
+            return True
+        if not self.takes(own := self.own_name(name)):
+            return False
+        # Another default of the parameter may override that of the field, or stand for it.
+        given = self.parameters[own].default
+        default = self.defaults.get(name, given)
+        return given is inspect.Parameter.empty or text(given) == text(default)
 
     def takes(self, own: str) -> bool:
         """Return whether a constructor that is not pydantic's takes a field as a keyword."""

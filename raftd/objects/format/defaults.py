@@ -141,6 +141,7 @@ def _wrap_constructor(form: classes.Record) -> None:
             _wrap_post_init(kind)
     elif form.validates:
         return  # Its validator has the defaults.
+    positional = [key for key, each in form.parameters.items() if each.kind < each.VAR_POSITIONAL]
 
     @functools.wraps(original)
     def construct(first: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -150,7 +151,7 @@ def _wrap_constructor(form: classes.Record) -> None:
         defaults = {name: part for name, part in defaults.items() if not part.is_indirect}
         if not defaults:
             return original(first, *args, **kwargs)
-        given = {*list(form.parameters)[: len(args)], *kwargs}
+        given = {*positional[: len(args)], *kwargs}
         omitted = [name for name in defaults if form.takes(name) and name not in given]
         kwargs |= {name: _value(defaults[name].default) for name in omitted}
         others = [name for name in defaults if not form.takes(name)]

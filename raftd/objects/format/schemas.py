@@ -62,7 +62,14 @@ class Part(NamedTuple):
         return [each for each in (self.first, self.default, self.unvalidated) if each is not None]
 
 
-_DEFAULT: Final = "default", "unvalidated", "is_required", "is_indirect", "is_unstorable"
+_DEFAULT: Final = (
+    "default",
+    "unvalidated",
+    "is_required",
+    "is_indirect",
+    "is_unstorable",
+    "is_fixed",
+)
 _default_in: Final = attrgetter(*_DEFAULT)
 
 _USUAL: Final = list(Part._field_defaults.items())
@@ -328,8 +335,9 @@ def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
             f"{name} has init={own.is_copied}, so dataclasses.replace would reset it on some"
             f" members only; give it init={recorded.is_copied}, and add another field"
         )
+    is_fixed = own.is_fixed or recorded.is_fixed
     if schema.family not in RECORDS:
-        is_fixed = own.is_fixed or recorded.is_fixed or not (own.first and recorded.first)
+        is_fixed = is_fixed or not (own.first and recorded.first)
         if is_fixed and own.first != recorded.first:
             return (
                 f"{name} equals {own.first or 'no value'} instead of {recorded.first or 'none'},"
@@ -337,9 +345,10 @@ def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
             )
     elif recorded.is_indirect and not recorded.default and own.default and not own.is_indirect:
         return _without_indirect(name, recorded)
-    elif own.is_fixed and recorded.default is not None and own.default != recorded.default:
+    elif is_fixed and recorded.default is not None and own.default != recorded.default:
         return (
             f"{name} has another default than {recorded.default}, and the class's own constructor"
-            " does not take it; keep that default, or give the constructor a parameter of that name"
+            " does not take it, or has a default of its own; keep that default, or first give the"
+            " constructor a parameter of that name with that default or none, on all members"
         )
     return ""

@@ -1,4 +1,4 @@
-"""A default changes in a dataclass whose base has another decorator than it has.
+"""A default changes in a class whose base has another decorator or constructor than it has.
 
 The oracle: a method makes what the earlier release made, until all members have the later one.
 """
@@ -7,7 +7,7 @@ from importlib.util import find_spec
 from itertools import product
 
 from tests.objects.changes import kinds
-from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Wrong
+from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Refused, Wrong
 
 _SOURCE = """
 import pydantic
@@ -60,8 +60,11 @@ def upgrade_and_roll_back(declaration, outer, inner, body, init):
     source = _SOURCE.replace("{body}", BODIES[body])
     options = {"declaration": declaration, "outer": outer, "inner": inner, "init": init}
     old, new = (kinds.HEAD + source.format(**options, number=number) for number in (1, 2))
-    cluster = Cluster(old)
-    for release in (new, old):
+    _roll(Cluster(old), new, old)
+
+
+def _roll(cluster, *releases):
+    for release in releases:
         for node in cluster.nodes:
             node.start(Program(release), node.checkpoint())
             cluster.catch_up(node)
@@ -73,8 +76,52 @@ def upgrade_and_roll_back(declaration, outer, inner, body, init):
                 raise Wrong("a member has stopped, or verify agrees on different records")
 
 
+_CONSTRUCTED = """
+N = {number}
+{base}
+    ttl: typing.Any = N
+
+@raftd.storable
+class Item(Base):
+    def {method}(first, {parameters}):
+        return Base.{method}(first, ttl)
+
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def run(self):
+        self.held = [Item(), Item(ttl=8), Item(*{arguments})]
+        return self.held[0].ttl
+"""
+
+BASES = {
+    "__init__": "@dataclasses.dataclass\nclass Base:",
+    "__new__": "class Base(typing.NamedTuple):",
+}
+PARAMETERS = "ttl=N", "*words, ttl=N", "ttl=1", "ttl=2", "ttl=10", "ttl=None"
+
+
+def change_under_constructor(method, parameters):
+    def release(number, parameters=parameters):
+        options = {"base": BASES[method], "method": method, "parameters": parameters}
+        arguments = [5, 6] if "*" in parameters else [5]
+        return kinds.HEAD + _CONSTRUCTED.format(**options, number=number, arguments=arguments)
+
+    cluster = Cluster(release(1))
+    try:
+        _roll(cluster, release(2), release(1))
+    except Refused:
+        if parameters.endswith("=N") or cluster.nodes[0].is_up:
+            raise
+        for node in cluster.nodes:  # The advice of the refusal.
+            node.start(Program(release(1, "ttl=N")), node.checkpoint())
+            cluster.prepare(node)
+        _roll(cluster, release(2, "ttl=N"), release(1, "ttl=N"))
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     if CLUSTER_VERSION >= 4 and find_spec("pydantic"):
         for case in cases():
             yield f"a default of a subclass: {case}.", upgrade_and_roll_back, case
+    for case in product(BASES, PARAMETERS) if CLUSTER_VERSION >= 4 else ():
+        yield f"a default under a constructor: {case}.", change_under_constructor, case
