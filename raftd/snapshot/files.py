@@ -410,6 +410,10 @@ class SnapshotStore:
         """Return the complete snapshot with this id."""
         return next((file for file in self.list() if file.id == snapshot_id), None)
 
+    def is_unreadable(self, snapshot_id: str) -> bool:
+        """Return whether the directory has a file with this id that could not be loaded."""
+        return not self.find(snapshot_id) and any(self.directory.glob(f"{snapshot_id}*{SUFFIX}"))
+
     def receive(self, manifest: SnapshotManifest) -> PartialDownload:
         """Return the receiver for a file, resuming an interrupted transfer if there is one.
 

@@ -60,6 +60,8 @@ class Snapshots:
         ahead = [file for file in files.list() if file.header.index > self._applier.index]
         self._unverified = load_unverified(self._store.kv)
         """Ids of files that are not known to be of this node's state."""
+        self._unreadable = frozenset(filter(files.is_unreadable, self._unverified))
+        """Those of them that only a later start can examine."""
         self._add_unverified(*(file.id for file in ahead))
         self._applier.keeps_digests_at = tuple(file.header.index for file in ahead)
         # They may have outlived a later database. An outvoted node's are the majority's.
@@ -148,7 +150,7 @@ class Snapshots:
     def _set_unverified(self, ids: Iterable[str]) -> None:
         if (unverified := frozenset(ids)) != self._unverified:
             self._unverified = unverified
-            write_unverified(self._store.kv, unverified)
+            write_unverified(self._store.kv, unverified | self._unreadable)
 
     def _provide(self, request_index: int, to: int) -> Snapshot:
         """Return a snapshot for member ``to``, or start creating one if none is suitable."""

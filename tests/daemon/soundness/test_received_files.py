@@ -35,6 +35,17 @@ def finish(self, finish=PartialDownload.finish):
 PartialDownload.finish = finish
 """
 
+UNREADABLE = """
+import errno, os
+from raftd.snapshot import files
+
+def load(path):
+    raise OSError(errno.EACCES, "denied", str(path))
+
+if os.environ["UNREADABLE"]:
+    files.load = load
+"""
+
 
 def offer_wrong_state(cluster):
     """Have node 1 send a wrong state to node 3, which dies once the file is complete."""
@@ -82,6 +93,21 @@ def test_after_a_stop_between_passing_it_and_setting_it_aside(fault):
         node.variables["AT_RENAME"] = ""
         check_set_aside(cluster)
         assert fault == "crash" or "move it out of the data directory" in last_line
+
+
+def test_after_a_run_in_which_it_could_not_be_read():
+    with Incident(suspects=(1,)) as cluster:
+        offer_wrong_state(cluster)
+        node = cluster[3]
+        node.wait()
+        go_on_with_the_right_state(cluster)
+        node.customize(UNREADABLE)
+        node.variables["UNREADABLE"] = "yes"
+        cluster.start(3)
+        cluster.catch_up()
+        node.terminate()
+        node.variables["UNREADABLE"] = ""
+        check_set_aside(cluster)
 
 
 def test_after_the_log_has_overtaken_its_transfer():
