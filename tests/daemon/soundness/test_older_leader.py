@@ -6,6 +6,8 @@ from tests.daemon.soundness.incident import Incident, is_withheld
 from tests.harness.ctl import raftctl
 from tests.releases import FOURTH
 
+pytestmark = pytest.mark.long  # It builds that release, which needs the whole history.
+
 
 @pytest.fixture
 def cluster():
