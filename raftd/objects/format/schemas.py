@@ -337,6 +337,11 @@ def _change(name: str, schema: Schema, recorded: Part, own: Part) -> str:
         )
     is_fixed = own.is_fixed or recorded.is_fixed
     if schema.family not in RECORDS:
+        if own.is_fixed != recorded.is_fixed:
+            return (
+                f"{name} {'now' if own.is_fixed else 'no longer'} equals a number or a string,"
+                f" which changes its keys; give the enum its earlier base class, or {_REPLACE}"
+            )
         is_fixed = is_fixed or not (own.first and recorded.first)
         if is_fixed and own.first != recorded.first:
             return (

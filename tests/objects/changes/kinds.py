@@ -278,6 +278,9 @@ def _enum_cases(kind):
     yield case(aliased, "A Z:B=1 B=1 C=2", "renamed={'Z': 'B'}")
     yield case(f"{aliased}, without a declaration", "A Z:B=1 B=1 C=2", **renaming)
     yield case("a member is renamed without a declaration", "A Z:B C", **renaming)
+    other = {"Enum": "StrEnum", "IntEnum": "Enum", "Flag": "IntFlag", "IntFlag": "Flag"}.get(kind)
+    if other:
+        yield Case(kind, "its base changes", [apart, _enum(other, "A B C")], REFUSED, "base class")
 
 
 # --- hooks --------------------------------------------------------------------------------------
