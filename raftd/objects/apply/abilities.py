@@ -29,6 +29,7 @@ from raftd.objects.format.features import (
     using_schemas,
 )
 from raftd.objects.format.nesting import is_deeper
+from raftd.objects.format.signatures import mismatch, sample_calls
 from raftd.objects.format.standard_types import find_zone
 from raftd.objects.format.tables import is_below
 from raftd.objects.state.base import is_built_in, layout
@@ -218,6 +219,9 @@ class Abilities:
         for name in sorted(set.intersection(*({*each.methods} for each in all_have))):
             if name not in theirs.methods:
                 return f"{type(self._state.objects['']).__name__}.{name}()"
+            signatures = sorted({each.methods[name][0] for each in all_have})
+            if _blocks_call(theirs.methods[name][0], signatures):
+                return f"{type(self._state.objects['']).__name__}.{name}({signatures[0]})"
         for name in sorted(set.intersection(*({*each.classes} for each in all_have))):
             common = frozenset.intersection(*(each.classes[name] for each in all_have))
             parts = sorted(common.difference(theirs.classes.get(name, ())))
@@ -294,6 +298,14 @@ def _lacking(need: Need, announced: _Announced) -> str:
         case "class", name, classes.EXTRA, key if _has_field(announced, name, key):
             return f"{name} without the field {key}, which would hide an extra of that name"
     return ""
+
+
+def _blocks_call(signature: str, others: list[str]) -> bool:
+    """Return whether a signature refuses arguments that all the others take."""
+    return signature not in others and any(
+        mismatch(signature, *call) and not any(mismatch(each, *call) for each in others)
+        for call in sample_calls(others[0])
+    )
 
 
 def _has_field(announced: _Announced, name: str, key: str) -> bool:

@@ -2,7 +2,7 @@
 
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from inspect import Parameter, Signature
 from typing import Any
@@ -44,6 +44,22 @@ def mismatch(text: str, positional: int, keywords: tuple[str, ...]) -> str:
     except TypeError as error:
         return str(error)
     return ""
+
+
+def sample_calls(text: str) -> Iterator[tuple[int, tuple[str, ...]]]:
+    """Yield arguments for `mismatch` that omit and pass each parameter; not all of them fit."""
+    parameters = list(_parse(text).parameters.values())
+    for count in range(len(parameters) + 2):
+        rest = [
+            one
+            for at, one in enumerate(parameters)
+            if one.kind is one.KEYWORD_ONLY
+            or (one.kind is one.POSITIONAL_OR_KEYWORD and at >= count)
+        ]
+        required = tuple(one.name for one in rest if one.default is one.empty)
+        yield count, required
+        for name in (*(one.name for one in rest if one.name not in required), "..."):
+            yield count, (*required, name)
 
 
 def _parse(text: str) -> Signature:

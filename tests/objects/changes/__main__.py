@@ -16,6 +16,7 @@ from tests.objects.changes import (
     histories,
     merged_keys,
     missing,
+    newcomers,
     pydantic_defaults,
     reach,
     subclasses,
@@ -46,6 +47,7 @@ def _trials(options):
             *caches.trials(),
             *hidden_defaults.trials(),
             *merged_keys.trials(),
+            *newcomers.trials(),
             *pydantic_defaults.trials(),
             *subclasses.trials(),
         ):
