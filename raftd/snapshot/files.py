@@ -135,6 +135,11 @@ def check_id(snapshot_id: str) -> None:
         raise SnapshotRefused(f"{snapshot_id[:80]!r} is not the id of a snapshot")
 
 
+def index_of(snapshot_id: str) -> int:
+    """Return the log index in a snapshot's id."""
+    return int(snapshot_id.partition("-")[0])
+
+
 class PartialFile:
     """A snapshot file that is being written, under a temporary name."""
 
@@ -410,9 +415,17 @@ class SnapshotStore:
         """Return the complete snapshot with this id."""
         return next((file for file in self.list() if file.id == snapshot_id), None)
 
-    def is_unreadable(self, snapshot_id: str) -> bool:
-        """Return whether the directory has a file with this id that could not be loaded."""
-        return not self.find(snapshot_id) and any(self.directory.glob(f"{snapshot_id}*{SUFFIX}"))
+    def confirm_gone(self, snapshot_id: str) -> bool:
+        """Return whether the directory has no file with this id, even after a power loss."""
+        try:
+            # `list` omits files that could not be read, synced or deleted.
+            for path in self.directory.iterdir():
+                if path.name.startswith(snapshot_id) and path.suffix == SUFFIX:
+                    return False
+            sync_dir(self.directory)
+        except OSError:
+            return False
+        return True
 
     def receive(self, manifest: SnapshotManifest) -> PartialDownload:
         """Return the receiver for a file, resuming an interrupted transfer if there is one.
@@ -462,7 +475,7 @@ class SnapshotStore:
         Once a node has applied a snapshot's index, no leader offers that snapshot again.
         """
         for snapshot_id in list(self._parts):
-            if int(snapshot_id.partition("-")[0]) <= applied:
+            if index_of(snapshot_id) <= applied:
                 try:
                     self.drop(snapshot_id)
                 except OSError as error:

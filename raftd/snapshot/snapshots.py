@@ -7,6 +7,7 @@ periodically if configured.
 import os
 from collections.abc import Iterable
 from functools import partial
+from itertools import filterfalse
 from pathlib import Path
 
 from raft import SnapshotTemporarilyUnavailable
@@ -18,13 +19,12 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.duties.witnesses import Witnesses
-from raftd.snapshot.files import SnapshotFile, SnapshotStore, keep_as_former
+from raftd.snapshot.files import SnapshotFile, SnapshotStore, index_of, keep_as_former
 from raftd.snapshot.log_hold import SILENCE_SECONDS, LogHold
 from raftd.snapshot.make import SnapshotMaker
 from raftd.snapshot.receive import Receiver, SnapshotSession
 from raftd.snapshot.repair import Repair
 from raftd.snapshot.send import Dial, Sender
-from raftd.storage.data_dir import sync_dir
 from raftd.storage.unverified import load_unverified, write_unverified
 from raftd.telemetry.timing import now_ms
 from raftd.transport.inbound import Connection
@@ -60,10 +60,7 @@ class Snapshots:
         ahead = [file for file in files.list() if file.header.index > self._applier.index]
         self._unverified = load_unverified(self._store.kv)
         """Ids of files that are not known to be of this node's state."""
-        self._unreadable = frozenset(filter(files.is_unreadable, self._unverified))
-        """Those of them that only a later start can examine."""
         self._add_unverified(*(file.id for file in ahead))
-        self._applier.keeps_digests_at = tuple(file.header.index for file in ahead)
         # They may have outlived a later database. An outvoted node's are the majority's.
         self._found_at_start = frozenset(() if node.cluster.outvoted_at else self._unverified)
         files.is_own = self._is_own
@@ -119,9 +116,12 @@ class Snapshots:
 
     def _verify_files(self) -> None:
         """Remove or set aside the files that this node has passed with another state."""
-        files = [file for file in self.files.list() if file.id in self._unverified]
-        for file in files:
-            if file.header.index > self._applier.index or self._is_own(file):
+        unverified = set(self._unverified)
+        for file in self.files.list():
+            if file.id not in unverified or file.header.index > self._applier.index:
+                continue
+            if self._is_own(file):
+                unverified.remove(file.id)
                 continue
             try:
                 self._dispose_of(file)
@@ -131,10 +131,10 @@ class Snapshots:
                     f" ({error.strerror}); move it out of the data directory, and start the node"
                     " again"
                 ) from error
-        self._set_unverified(file.id for file in files if file.header.index > self._applier.index)
+        self._set_unverified(filterfalse(self.files.confirm_gone, unverified))
 
     def _dispose_of(self, file: SnapshotFile) -> None:
-        """Delete a file of another state durably, or rename it if it may be the last copy."""
+        """Delete a file of another state, or rename it if it may be the last copy."""
         # A crash before its installation leaves a file that the next transfer supersedes.
         is_superseded = file.header.index <= self._witnesses.standing.copied_at
         if file.id in self._found_at_start and not is_superseded:
@@ -142,7 +142,6 @@ class Snapshots:
             self._node.log.warning("snapshot of lost data kept", file=str(kept))
         else:
             self.files.remove(file)
-            sync_dir(self.files.directory)
 
     def _add_unverified(self, *ids: str) -> None:
         self._set_unverified(self._unverified.union(ids))
@@ -150,7 +149,8 @@ class Snapshots:
     def _set_unverified(self, ids: Iterable[str]) -> None:
         if (unverified := frozenset(ids)) != self._unverified:
             self._unverified = unverified
-            write_unverified(self._store.kv, unverified | self._unreadable)
+            write_unverified(self._store.kv, unverified)
+        self._applier.keeps_digests_at = tuple(map(index_of, unverified))
 
     def _provide(self, request_index: int, to: int) -> Snapshot:
         """Return a snapshot for member ``to``, or start creating one if none is suitable."""
