@@ -545,7 +545,14 @@ def _answers() -> dict[str, Answer]:
         "recover collect": Answer(REPORT),
         "recover plan": Answer(PLAN),
         "recover apply": Answer(
-            record(id=UINT, cluster_id=HEX, backup=TEXT, emptied=array(UINT), resumed=BOOL)
+            record(
+                id=UINT,
+                cluster_id=HEX,
+                backup=TEXT,
+                emptied=array(UINT),
+                resumed=BOOL,
+                snapshots_kept=array(TEXT),
+            )
         ),
         "recover verify": Answer(
             record(
