@@ -111,7 +111,7 @@ def apply(
         human.append(f"emptied entries: {format_ids(done['emptied'])}")
     if done["backup"]:
         human.append(f"copy of the previous database: {done['backup']}")
-    human += [f"snapshot that may have later writes: {file}" for file in done["snapshots_kept"]]
+    human += [f"snapshot of the previous cluster: {file}" for file in done["snapshots_kept"]]
     human += ["next:", f"  raftctl recover verify --data-dir {shlex.quote(data_dir)}"]
     session.out.result(done, human)
 

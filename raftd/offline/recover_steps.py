@@ -12,7 +12,7 @@ from raftd.offline.check import check, check_database
 from raftd.offline.opening import check_node_id, opened
 from raftd.offline.protocol import Arguments, Result, conversion_progress
 from raftd.offline.recover import Plan, RecoveryRefused, Report
-from raftd.snapshot.files import remove_snapshots_of, set_aside
+from raftd.snapshot.files import set_aside_all
 from raftd.storage.data_dir import check_data_dir
 from raftd.storage.kvstore import UNREADABLE, CorruptionError
 from raftd.storage.log_store import SIDE_RECOVERING, LogStore
@@ -84,10 +84,9 @@ def apply(arguments: Arguments) -> Result:
         done = recover_apply.apply(kv, plan, backup)
     finally:
         kv.close()
-    # The new cluster would refuse snapshots of the old one. The backup has the database only.
-    old_cluster_id = bytes.fromhex(plan.old_cluster_id)
-    kept = set_aside(path, old_cluster_id, after=plan.applied)
-    remove_snapshots_of(path, old_cluster_id)
+    # The new cluster would refuse snapshots of the old one. But one may have later writes than the
+    # survivor, or the right state where its own is wrong, and the backup has the database only.
+    kept = set_aside_all(path, bytes.fromhex(plan.old_cluster_id))
     return {
         "id": plan.node_id,
         "cluster_id": plan.new_cluster_id,

@@ -498,7 +498,7 @@ def keep_as_former(path: Path) -> Path:
 
 
 def set_aside(data_dir: Path, cluster_id: bytes, after: int = 0) -> list[Path]:
-    """Rename the snapshots beyond the index of a new or recovered database; return the new paths.
+    """Rename the snapshots beyond an index before a new database is filled; return the new paths.
 
     They may be the last copy of a lost database. The node would take them for received files of
     another state, and delete them. They stay in their folder, which may be on another disk.
@@ -519,14 +519,16 @@ def set_aside(data_dir: Path, cluster_id: bytes, after: int = 0) -> list[Path]:
     return kept
 
 
-def remove_snapshots_of(data_dir: Path, cluster_id: bytes) -> None:
-    """Delete the snapshots of a cluster, and damaged ones, unless they have been renamed."""
+def set_aside_all(data_dir: Path, cluster_id: bytes) -> list[Path]:
+    """Rename all snapshots that are or may be of a cluster; return the new paths."""
+    kept = []
     with io_errors(data_dir):
         for path in files_in(data_dir):
-            with contextlib.suppress(SnapshotError, ValueError):
+            with contextlib.suppress(SnapshotError, ValueError, OSError):
                 if not _ID.match(path.name) or load(path).header.cluster_id != cluster_id:
                     continue
-            path.unlink()
+            kept.append(keep_as_former(path))
+    return kept
 
 
 def load(path: Path) -> SnapshotFile:

@@ -7,7 +7,7 @@ from tests.daemon.soundness.incident import Incident, value_in
 from tests.harness.ctl import raftctl
 
 
-def test_only_snapshots_that_the_survivor_has_passed_are_deleted():
+def test_the_old_clusters_snapshots_are_set_aside():
     with Incident(suspects=()) as cluster, Incident(1, suspects=()) as other:
         cluster.start()
         cluster.lead(1)
@@ -22,7 +22,7 @@ def test_only_snapshots_that_the_survivor_has_passed_are_deleted():
         node.variables["RAFTD_FAIL"] = "snapshot.received"
         node.start()
         node.wait()
-        names = {f"{own.name}.former", "nightly.raftsnap", foreign.name}
+        names = {f"{foreign.name}.former", "nightly.raftsnap", foreign.name}
         for name in names:
             shutil.copy(foreign if name == foreign.name else own, own.with_name(name))
 
@@ -35,5 +35,6 @@ def test_only_snapshots_that_the_survivor_has_passed_are_deleted():
 
         assert names < {file.name for file in own.parent.iterdir()}
         assert not own.exists()
+        done["snapshots_kept"].remove(f"{own}.former")
         (kept,) = done["snapshots_kept"]
         assert value_in(kept) == b"only here"
