@@ -232,8 +232,9 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
     if lacked and gained:
         return (
             f"{name} has lost {lacked[0]} and gained {gained[0]}; if that is a rename, declare it"
-            f" with raftd.storable(renamed={{{gained[0]!r}: {lacked[0]!r}}}), otherwise run one"
-            " change on all members before the other"
+            f" with raftd.storable(renamed={{{gained[0]!r}: {lacked[0]!r}}}) (after several"
+            f" renames, map the present name to {lacked[0]!r}), otherwise run one change on all"
+            " members before the other"
         )
     aliases = own.aliases.intersection(lacked) | recorded.aliases.intersection(gained)
     if aliases and own.family not in RECORDS:

@@ -133,6 +133,12 @@ def record(kind, fields, declaration="", name="Item", member=None):
     return "\n".join(lines)
 
 
+def _second_renames(first, second):
+    yield "is renamed again", first, {}
+    advice = f"present name to {first!r}"
+    yield "is renamed from its second name", second, {"verdict": REFUSED, "advice": advice}
+
+
 def _record_cases(kind):
     def case(change, *releases, is_hashable=RECORDS[kind][2], **more):
         sources = [each if isinstance(each, str) else record(kind, each) for each in releases]
@@ -166,6 +172,9 @@ def _record_cases(kind):
         yield case(f"a field becomes {what}", [_A, _B, _C], without, **removed, **more)
         yield case(f"{what} becomes a field", without, [_A, _B, _C], defaults={"c": 7}, **hidden)
     yield case("a field is renamed", first, record(kind, renamed, "renamed={'z': 'b'}"))
+    for change, stored, more in _second_renames("b", "z"):
+        again = record(kind, [_A, replace(_B, name="y")], f"renamed={{'y': {stored!r}}}")
+        yield case(f"a field {change}", record(kind, renamed, "renamed={'z': 'b'}"), again, **more)
     reused = [*renamed, replace(_C, name="b")]
     yield case(
         "a new field gets the former name of a renamed one",
@@ -270,6 +279,10 @@ def _enum_cases(kind):
     yield case("members are reordered", "C=2 B=1 A=0")
     yield case("members get other values", "C A B", **({} if kind in CONTAINERS else fixed))
     yield case("a member is renamed", "A Z:B C", "renamed={'Z': 'B'}")
+    for change, name, more in _second_renames("B", "Z"):
+        once = _enum(kind, "A Z:B C", "renamed={'Z': 'B'}")
+        again = _enum(kind, "A Y:B C", f"renamed={{'Y': {name!r}}}")
+        yield Case(kind, f"a member {change}", [once, again], **more)
     yield case("a member gets an alias", "A B Z:B=1 C=2")
     apart, merged = _enum(kind, "A B C"), _enum(kind, "A B C:B=1")
     yield Case(kind, "a member becomes an alias", [apart, merged], REFUSED, "an alias")
