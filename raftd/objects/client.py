@@ -13,7 +13,7 @@ from raftd.objects.calling.retries import Retries, Steps, result_of, send_call
 from raftd.objects.format.batch import EMPTY_BATCH
 from raftd.objects.format.calls import ObjectCall, checksum_in, outcome, schemas_id_in
 from raftd.objects.format.codec import parse_text, text_of
-from raftd.objects.format.features import ROWS_VERSION, features_at
+from raftd.objects.format.features import ROWS_VERSION, applying, features_at, refuse_probe
 from raftd.objects.format.schemas import Schema
 from raftd.objects.proxy import RemoteRoute, make_proxies
 from raftd.objects.state.base import Stateful
@@ -147,6 +147,8 @@ class _ClientLink(RemoteRoute):
         return await self._client._asynchronous.call(step)
 
     def _request(self, call: admin.Call[Any]) -> admin.Call[Any]:
+        if applying.probes_defaults:  # A `SharedNode` would wait for the node that it is starting.
+            refuse_probe()
         if self.closed:
             raise AdminError(Code.CANCELLED, "the client is closed")
         return call.for_machine(self._name).returning(lambda reply: reply)

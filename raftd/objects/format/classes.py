@@ -15,6 +15,7 @@ from types import MemberDescriptorType, MethodType
 from typing import Any, Final, TypeVar, overload
 
 from raftd.objects.format import pydantic_fields, schemas, standard_types
+from raftd.objects.format.features import probing_defaults
 from raftd.objects.format.schemas import Part, Schema
 
 T = TypeVar("T")
@@ -301,12 +302,13 @@ class Record(Form):
             field, texts = self._validated.get(name), set()
             factory = field.default_factory if field else self._factories.get(name)
             if factory is not None and self._initials[name][0] is _MISSING:
-                with suppress(Exception):  # It may want the other fields.
+                with suppress(Exception), probing_defaults():  # It may want the other fields.
                     texts = {text(factory()), text(factory())}
             self._made[name] = texts
         return next(iter(self._made[name])) if len(self._made[name]) == 1 else None
 
     @cached_property
+    @probing_defaults()
     def _initials(self) -> dict[str, tuple[Any, Any]]:
         """The default of each field, and the value from which pydantic makes it, if it does."""
         found, earlier = {}, dict[str, Any]()

@@ -85,6 +85,9 @@ class _Applying(threading.local):
     chosen_hooks: dict[int, tuple[int, Any]] | None = None
     """Set if inner values must choose too, since a newest version failed: their versions by id."""
 
+    probes_defaults = False
+    """It is running factories to find constant defaults; see `probing_defaults`."""
+
     lacking = ""
     """The code that the running method has missed; it is kept in case the method catches errors."""
 
@@ -110,6 +113,20 @@ def using_schemas(schemas: Mapping[str, Schema]) -> Iterator[None]:
         yield
     finally:
         applying.schemas = outer
+
+
+@contextmanager
+def probing_defaults() -> Iterator[None]:
+    """Let a factory fail if it uses a replicated object, so that it is not taken for a constant."""
+    outer, applying.probes_defaults = applying.probes_defaults, True
+    try:
+        yield
+    finally:
+        applying.probes_defaults = outer
+
+
+def refuse_probe() -> NoReturn:
+    raise RuntimeError("a replicated object cannot be used while raftd looks for constant defaults")
 
 
 def lacking(what: str) -> NoReturn:

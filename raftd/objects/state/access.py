@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import is_scalar
-from raftd.objects.format.features import applying, using
+from raftd.objects.format.features import applying, refuse_probe, using
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.tables import DICT, LIST, OBJECT
 from raftd.objects.state import aliases, caches, private, publish
@@ -326,6 +326,8 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
     if type(place) is not Place or name.startswith(("__", "_raftd")):
         is_dict = name == "__dict__" and type(place) is Place
         return _attributes(instance, *place) if is_dict else fetch(instance, name)
+    if applying.probes_defaults:  # Also for an attribute that a later call may store.
+        refuse_probe()
     state, path = place
     table = state.tables.get(path)
     row = None if table is None else table.rows.get(name)

@@ -107,7 +107,7 @@ class ItemTable:
             items = getattr(applying.transaction.for_callback(copy), self._name)
             return items._copies.whole(items) if isinstance(items, RowView) else items
         state, path = place.state, join(place.path, self._name)
-        state.link.require_sound()
+        state.require_readable()
         with state.lock:
             if state.row(path) != self.marker:
                 raise AttributeError(self._name)

@@ -196,7 +196,7 @@ def read_here(
     """Run a read-only method on the program's object, between two calls."""
     if state.initial is None and not state.link.local:
         raise state.link.not_running()
-    state.link.require_sound()
+    state.require_readable()
     with state.lock:
         outer, state.reader = state.reader, get_ident()
         outer_schemas, applying.schemas = applying.schemas, state.schemas
@@ -238,7 +238,7 @@ def _warn_of_former_state(where: str) -> None:
 
 def listing_at(state: State, path: str, part: Part, *, lazy: bool = False) -> Listing | None:
     """Return the collection at ``path`` of a node's object; None if there is none."""
-    state.link.require_sound()
+    state.require_readable()
     with state.lock:
         marker = state.row(path)
         if state.initial is None or marker is None or marker not in VIEWS:

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 from weakref import WeakSet
 
-from raftd.objects.format.features import applying
+from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import Table
 from raftd.objects.state.history import History
@@ -81,6 +81,12 @@ class State:
     def has_traces(self) -> bool:
         """Whether the program's objects may differ from those that a call gets."""
         return bool(self.untraced or self.handed_out)
+
+    def require_readable(self) -> None:
+        """Raise if this thread may not read the stored data."""
+        if applying.probes_defaults:
+            refuse_probe()
+        self.link.require_sound()
 
     def row(self, path: str) -> bytes | None:
         """Return the row of the attribute at ``path``."""

@@ -12,6 +12,7 @@ import traceback
 from tests.objects.changes import (
     caches,
     callbacks,
+    factories,
     hidden_defaults,
     histories,
     merged_keys,
@@ -45,6 +46,7 @@ def _trials(options):
         for name, function, arguments in (
             *reach.trials(),
             *caches.trials(),
+            *factories.trials(),
             *hidden_defaults.trials(),
             *merged_keys.trials(),
             *newcomers.trials(),

@@ -1,0 +1,60 @@
+"""The factory of a field reads a replicated object, and members restart with the same code.
+
+The oracle: a method gets the present value, whatever the object held when its member started.
+"""
+
+from itertools import product
+
+from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Wrong
+from tests.objects.changes.kinds import RECORDS, Field, record
+
+_ROOT = """
+class Root(raftd.Replicated):
+    of_class = 0
+    def __init__(self):
+        global root
+        root, self.count, self._count, self.jobs = self, 0, 0, raftd.ReplicatedDict()
+        self.counter = raftd.ReplicatedCounter()
+    @raftd.replicated
+    def add(self):
+        item = Item()
+        self.jobs[str(item.a)] = item
+        self.count = self._count = self.of_class = self.counter.add()
+        return item.a
+def part(name): return object.__getattribute__(root, name)  # As a global variable would hold it.
+"""
+
+READS = (
+    "root.count",
+    "root._count",
+    "root.of_class",
+    "part('counter').value",
+    "len(part('jobs'))",
+    "len(part('jobs').items)",
+    "len(part('jobs').keys())",
+    "sum(1 for _ in part('jobs'))",
+)
+
+
+def restart(kind, read):
+    source = record(kind, [Field("a", factory=f"lambda: {read}")]) + _ROOT
+    cluster = Cluster(source)
+    for expected, node in enumerate(cluster.nodes * 2):
+        node.program.enter()
+        saved, program = node.checkpoint(), Program(source)
+        # Declared again, so that the factory runs after the load, as on a node with several objects
+        # or with the data of 0.3.0.
+        node.start(program, saved)
+        program.module.raftd.storable(program.module.Item)
+        node.machine.open(node.machine._opened_with)
+        node.announced = node.machine.features()
+        cluster.prepare(node)
+        if (found := cluster.call(node, "add")) != expected:
+            raise Wrong(f"{read} is {expected}, and the new instance has {found}")
+
+
+def trials():
+    """Yield the name of each trial, a function that raises Wrong, and its arguments."""
+    kinds = [kind for kind in RECORDS if "tuple" not in kind and CLUSTER_VERSION >= 4]
+    for kind, read in product(kinds, READS):
+        yield f"{kind}: its factory returns {read}.", restart, (kind, read)
