@@ -13,8 +13,8 @@ from raftd.embed.node import DIRECTORY_TIMEOUT, TIMEOUT, Node
 from raftd.embed.node_thread import NodeThread, Step
 from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
+from raftd.objects.calling.node_client import NodeClient
 from raftd.objects.state.link import CALL_TIMEOUT
-from raftwire import Client
 from raftwire._transport._waits import new_rlock
 from raftwire.envelope import one_key
 
@@ -75,7 +75,7 @@ class BlockingNode(ClientMethods):
         for link in self._node._machines.links:
             link.awaited = False
         self._wait = self._node._access.wait
-        self.client = Client(self._node._endpoint, timeout=TIMEOUT)
+        self.client = NodeClient(self._node._endpoint, timeout=TIMEOUT)
         self._thread: NodeThread | None = None
         self._handed_over = False
         self._lifecycle_lock = new_rlock()  # Held while the thread starts or stops.

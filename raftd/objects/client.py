@@ -9,11 +9,12 @@ from raftd.objects.apply.machine import machine_of
 from raftd.objects.apply.queries import ASK_AGAIN, CHUNK, READ
 from raftd.objects.calling.local import capture
 from raftd.objects.calling.methods import check_timeout
+from raftd.objects.calling.node_client import NodeClient
 from raftd.objects.calling.retries import Retries, Steps, result_of, send_call
 from raftd.objects.format.batch import EMPTY_BATCH
 from raftd.objects.format.calls import ObjectCall, checksum_in, outcome, schemas_id_in
 from raftd.objects.format.codec import parse_text, text_of
-from raftd.objects.format.features import ROWS_VERSION, applying, features_at, refuse_probe
+from raftd.objects.format.features import ROWS_VERSION, features_at
 from raftd.objects.format.schemas import Schema
 from raftd.objects.proxy import RemoteRoute, make_proxies
 from raftd.objects.state.base import Stateful
@@ -60,11 +61,11 @@ class ObjectClient:
         self, *sockets: str | os.PathLike[str], call_timeout: float = CALL_TIMEOUT
     ) -> None:
         check_timeout(call_timeout)
-        self.admin = Client(*sockets, timeout=min(call_timeout, 3600))
+        self.admin: Client = NodeClient(*sockets, timeout=min(call_timeout, 3600))
         self._timeout = call_timeout
         self._closed = False
         # These clients do not retry, because `Retries` does.
-        self._blocking = Client(*sockets, retries=False)
+        self._blocking = NodeClient(*sockets, retries=False)
         self._asynchronous = AsyncClient.like(self._blocking)
         self._has_one_node = len(sockets) == 1
         self._expects_node = True  # False for a `SharedNode` outside of start() and close().
@@ -147,8 +148,6 @@ class _ClientLink(RemoteRoute):
         return await self._client._asynchronous.call(step)
 
     def _request(self, call: admin.Call[Any]) -> admin.Call[Any]:
-        if applying.probes_defaults:  # A `SharedNode` would wait for the node that it is starting.
-            refuse_probe()
         if self.closed:
             raise AdminError(Code.CANCELLED, "the client is closed")
         return call.for_machine(self._name).returning(lambda reply: reply)

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 import pytest
 
 import raftd
+import raftwire
 from raftd.objects.format.codec import own_schema
 from tests.objects.changes import factories
 
@@ -21,15 +22,18 @@ def test_a_factory_of_pydantic_gets_the_present_value():
 
 
 def test_making_a_schema_sends_no_request(declared, tmp_path, monkeypatch):
-    """A `SharedNode` would wait for the node that it is starting."""
+    """A starting node would wait for itself."""
+    node = raftd.BlockingNode(1, {1: "127.0.0.1:1"}, data_dir=tmp_path / "data")
     with raftd.ObjectClient(tmp_path / "socket") as client:
         ids, sent = client.connect(raftd.ReplicatedCounter(), "ids"), []
-        monkeypatch.setattr(client._blocking, "call", sent.append)
+        monkeypatch.setattr(raftwire.Client, "_ask", lambda *call: sent.append(call))
 
         @raftd.storable
         @dataclass
         class Job:
             id: int = field(default_factory=ids.add)
+            turn: int = field(default_factory=lambda: client.admin.kv.put("turn", "").revision)
+            rank: int = field(default_factory=lambda: node.kv.put("rank", "").revision)
 
         assert own_schema(declared["Job"]).parts["id"].default is None
         assert not sent
