@@ -94,11 +94,12 @@ def apply(
     session: Session,
     plan_file: Path = argument("PLAN", PRESENT_FILE),
     data_dir: str = DATA_DIR,
-    no_backup: bool = option("--no-backup", "Do not keep a copy of the data directory."),
+    no_backup: bool = option("--no-backup", "Do not keep a copy of the database."),
 ) -> None:
     """Turn the data of the chosen survivor into a new cluster of one node.
 
-    A copy of the data directory is kept beside it. If the command is interrupted, run it again.
+    A copy of the database is kept beside the data directory. If the command is interrupted, run it
+    again.
     """
     text = read_text(plan_file)
     session.confirm("Make this node a new cluster? The other nodes cannot rejoin it.")

@@ -482,12 +482,12 @@ class SnapshotStore:
                     self.on_undeletable(error)
 
 
-def files_in(data_dir: Path) -> list[Path]:
+def files_in(data_dir: Path, suffix: str = SUFFIX) -> list[Path]:
     """Return the complete snapshot files in a data directory."""
     folder = data_dir / "snapshots"
     # Not `glob`, which takes a folder that may not be read for an empty one.
     files = folder.iterdir() if exists(folder) else ()
-    return sorted(file for file in files if file.suffix == SUFFIX)
+    return sorted(file for file in files if file.suffix == suffix)
 
 
 def keep_as_former(path: Path) -> Path:
@@ -520,15 +520,21 @@ def set_aside(data_dir: Path, cluster_id: bytes, after: int = 0) -> list[Path]:
 
 
 def set_aside_all(data_dir: Path, cluster_id: bytes) -> list[Path]:
-    """Rename all snapshots that are or may be of a cluster; return the new paths."""
-    kept = []
+    """Rename all snapshots that may be of a cluster; return them and those renamed earlier."""
+
+    def may_belong(path: Path) -> bool:
+        if not _ID.match(path.name):
+            return False
+        try:
+            with open(path, "rb") as stream:
+                return StreamReader(stream).header.cluster_id == cluster_id
+        except (SnapshotError, OSError):
+            return True
+
     with io_errors(data_dir):
-        for path in files_in(data_dir):
-            with contextlib.suppress(SnapshotError, ValueError, OSError):
-                if not _ID.match(path.name) or load(path).header.cluster_id != cluster_id:
-                    continue
-            kept.append(keep_as_former(path))
-    return kept
+        for path in filter(may_belong, files_in(data_dir)):
+            keep_as_former(path)
+        return list(filter(may_belong, files_in(data_dir, _FORMER)))
 
 
 def load(path: Path) -> SnapshotFile:

@@ -36,5 +36,6 @@ def test_the_old_clusters_snapshots_are_set_aside():
         assert names < {file.name for file in own.parent.iterdir()}
         assert not own.exists()
         done["snapshots_kept"].remove(f"{own}.former")
+        done["snapshots_kept"].remove(f"{own.with_name(foreign.name)}.former")  # A copy of `own`.
         (kept,) = done["snapshots_kept"]
         assert value_in(kept) == b"only here"
