@@ -37,3 +37,21 @@ def test_making_a_schema_sends_no_request(declared, tmp_path, monkeypatch):
 
         assert own_schema(declared["Job"]).parts["id"].default is None
         assert not sent
+
+
+def test_a_fallback_for_an_object_that_is_not_loaded_is_no_constant(declared, tmp_path):
+    settings = raftd.ReplicatedDict()
+    raftd.BlockingNode(1, {1: "127.0.0.1:1"}, data_dir=tmp_path, objects={"settings": settings})
+
+    def configured():
+        try:
+            return settings["limit"]
+        except Exception:
+            return 3
+
+    @raftd.storable
+    @dataclass
+    class Job:
+        limit: int = field(default_factory=configured)
+
+    assert own_schema(declared["Job"]).parts["limit"].default is None

@@ -15,7 +15,7 @@ from types import MemberDescriptorType, MethodType
 from typing import Any, Final, TypeVar, overload
 
 from raftd.objects.format import pydantic_fields, schemas, standard_types
-from raftd.objects.format.features import probing_defaults
+from raftd.objects.format.features import probing_defaults, run_factory
 from raftd.objects.format.schemas import Part, Schema
 
 T = TypeVar("T")
@@ -303,7 +303,7 @@ class Record(Form):
             factory = field.default_factory if field else self._factories.get(name)
             if factory is not None and self._initials[name][0] is _MISSING:
                 with suppress(Exception), probing_defaults():  # It may want the other fields.
-                    texts = {text(factory()), text(factory())}
+                    texts = {text(run_factory(factory)), text(run_factory(factory))}
             self._made[name] = texts
         return next(iter(self._made[name])) if len(self._made[name]) == 1 else None
 
@@ -413,7 +413,7 @@ def _or_none(value: Any) -> Any:
 
 def _constant_of(factory: Callable[[], Any]) -> Any:
     with suppress(Exception):  # A factory of pydantic may want the other fields.
-        first, second = factory(), factory()
+        first, second = run_factory(factory), run_factory(factory)
         if first == second:  # Otherwise it is a clock or a random id, and members would differ.
             return first
     return _MISSING

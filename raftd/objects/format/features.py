@@ -1,7 +1,7 @@
 """The behaviour of objects at each cluster version, and the call that a thread is applying."""
 
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from typing import Any, Final, NoReturn
@@ -88,6 +88,9 @@ class _Applying(threading.local):
     probes_defaults = False
     """It is running factories to find constant defaults; see `probing_defaults`."""
 
+    refused_probes = 0
+    """Counts the errors of `refuse_probe`, which a factory may catch."""
+
     lacking = ""
     """The code that the running method has missed; it is kept in case the method catches errors."""
 
@@ -125,7 +128,14 @@ def probing_defaults() -> Iterator[None]:
         applying.probes_defaults = outer
 
 
+def run_factory(factory: Callable[[], Any]) -> Any:
+    """Return its value; RuntimeError if that is only its fallback after `refuse_probe`."""
+    before, value = applying.refused_probes, factory()
+    return value if applying.refused_probes == before else refuse_probe()
+
+
 def refuse_probe() -> NoReturn:
+    applying.refused_probes += 1
     raise RuntimeError("a replicated object cannot be used while raftd looks for constant defaults")
 
 

@@ -194,9 +194,9 @@ def read_here(
     state: State, function: Callable[..., Any], instance: Stateful, /, *args: Any, **kwargs: Any
 ) -> Any:
     """Run a read-only method on the program's object, between two calls."""
+    state.require_readable()
     if state.initial is None and not state.link.local:
         raise state.link.not_running()
-    state.require_readable()
     with state.lock:
         outer, state.reader = state.reader, get_ident()
         outer_schemas, applying.schemas = applying.schemas, state.schemas

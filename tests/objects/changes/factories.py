@@ -22,6 +22,9 @@ class Root(raftd.Replicated):
         self.count = self._count = self.of_class = self.counter.add()
         return item.a
 def part(name): return object.__getattribute__(root, name)  # As a global variable would hold it.
+def or_else(read):
+    try: return read()
+    except Exception: return id(root)  # Another constant at each start, as from the environment.
 """
 
 READS = (
@@ -33,6 +36,8 @@ READS = (
     "len(part('jobs').items)",
     "len(part('jobs').keys())",
     "sum(1 for _ in part('jobs'))",
+    "or_else(lambda: root.count)",
+    "or_else(part('jobs').size)",
 )
 
 
