@@ -13,6 +13,7 @@ from raftd.embed.node import DIRECTORY_TIMEOUT, TIMEOUT, Node
 from raftd.embed.node_thread import NodeThread, Step
 from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
+from raftd.objects.apply.recording import probe_defaults
 from raftd.objects.calling.node_client import NodeClient
 from raftd.objects.state.link import CALL_TIMEOUT
 from raftwire._transport._waits import new_rlock
@@ -91,6 +92,8 @@ class BlockingNode(ClientMethods):
         """Start the node, and the thread that it runs in; see `Node.start`."""
         host.notice_fork()
         host.check_may_start()
+        if self._node._machines.links:
+            probe_defaults()
         thread = NodeThread(self._start)
         try:
             with self._lifecycle_lock:

@@ -19,6 +19,7 @@ from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
 from raftd.objects import ObjectClient, Replicated
 from raftd.objects.calling.local import clone
+from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.state.link import CALL_TIMEOUT
 from raftd.storage.data_dir import DirectoryLock
 from raftd.storage.kvstore import LockedError
@@ -163,6 +164,8 @@ class SharedNode(ClientMethods):
         """
         host.notice_fork()
         host.check_may_start()
+        if applying.probes_defaults:  # A failure further down would end the outer start too.
+            refuse_probe()
         with self._lifecycle_lock:
             if not self._is_start_counted:
                 self._starts += 1

@@ -16,7 +16,7 @@ from raftd.objects.format import classes, schemas
 from raftd.objects.format.calls import Command
 from raftd.objects.format.codec import decode_given, own_schema, parse_text, text_of
 from raftd.objects.format.defaults import follow
-from raftd.objects.format.features import using_schemas
+from raftd.objects.format.features import applying, refuse_probe, using_schemas
 from raftd.objects.format.keys import key_of_row
 from raftd.objects.format.schemas import Part, Schema
 from raftd.objects.format.tables import STAMP, Table, sets_in
@@ -58,6 +58,18 @@ def own_schemas(state: State) -> dict[str, Schema]:
     """Return the schemas of this program: of all declared classes, and of the objects."""
     forms = list(classes.BY_NAME.items())
     return {name: own_schema(form) for name, form in forms if _has_schema(form)} | state.mangled
+
+
+def probe_defaults() -> None:
+    """Run the default factories in this thread, which is about to wait for that of a node.
+
+    There a factory would wait for ever to import the module that is starting the node.
+    """
+    if applying.probes_defaults:  # A factory is starting the node again.
+        refuse_probe()
+    for form in list(classes.BY_NAME.values()):
+        if isinstance(form, classes.Record):
+            own_schema(form)
 
 
 def _has_schema(form: classes.Form) -> bool:

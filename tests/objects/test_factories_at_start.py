@@ -1,0 +1,37 @@
+"""A default factory may depend on the code that is starting its node."""
+
+import threading
+from dataclasses import dataclass, field
+
+import pytest
+
+import raftd
+from raftd.objects.format.codec import own_schema
+from raftd.testing.ports import ReservedPort
+
+
+@pytest.mark.parametrize("kind", [raftd.BlockingNode, raftd.SharedNode])
+def test_factories_do_not_wait_for_the_start(kind, declared, tmp_path):
+    jobs, port = raftd.ReplicatedDict(), ReservedPort()
+    node = kind(1, {1: port.address}, data_dir=tmp_path, objects={"jobs": jobs})
+    importing = threading.RLock()  # As that of a module, but a wait for it can end.
+
+    def imported():
+        assert importing.acquire(timeout=1)
+        importing.release()
+        return 3
+
+    def started():
+        imported()
+        return node.start()
+
+    @raftd.storable
+    @dataclass
+    class Job:
+        retries: int = field(default_factory=imported)
+        lazy: None = field(default_factory=started)
+
+    with importing, node:
+        assert node.client.status()
+    defaults = [part.default for part in own_schema(declared["Job"]).parts.values()]
+    assert defaults == ["3", None]
