@@ -304,16 +304,22 @@ def test_a_client_that_reads_no_responses_has_to_stop_sending(peer):
     assert peer.until(events.WindowUpdated).stream_id == stream
 
 
+@contextlib.asynccontextmanager
+async def listening(folder, **options):
+    async with node_in_this_loop(folder, **options) as node:
+        server = client_port.etcd_server(node.backend.service, new_log())
+        with contextlib.closing(server):
+            await server.listen((port := Port(free_port())).address)
+            yield server, port
+
+
 def with_limits(folder, monkeypatch, client, max_clients=100, **limits):
     """Run a blocking client against a port with other limits."""
     monkeypatch.setattr(client_port, "LIMITS", dataclasses.replace(client_port.LIMITS, **limits))
 
     async def run():
-        async with node_in_this_loop(folder, max_clients=max_clients) as node:
-            server = client_port.etcd_server(node.backend.service, new_log())
-            with contextlib.closing(server):
-                await server.listen((port := Port(free_port())).address)
-                await asyncio.to_thread(client, port)
+        async with listening(folder, max_clients=max_clients) as (_, port):
+            await asyncio.to_thread(client, port)
 
     asyncio.run(run())
 
@@ -424,12 +430,9 @@ def test_of_the_calls_that_cross_a_goaway_only_streams_get_a_status(short_dir, m
         assert "kvs" not in port.post("kv/range", {"key": b64("k")})
 
     async def run():
-        async with node_in_this_loop(short_dir) as node:
-            server = client_port.etcd_server(node.backend.service, new_log())
-            with contextlib.closing(server):
-                await server.listen((port := Port(free_port())).address)
-                soon = asyncio.get_running_loop().call_soon_threadsafe
-                await asyncio.to_thread(cross, port, lambda: soon(server.wind_down))
+        async with listening(short_dir) as (server, port):
+            soon = asyncio.get_running_loop().call_soon_threadsafe
+            await asyncio.to_thread(cross, port, lambda: soon(server.wind_down))
 
     asyncio.run(run())
 
