@@ -8,6 +8,7 @@ import pytest
 import raftd
 from raftd.objects.format.codec import own_schema
 from raftd.testing.ports import ReservedPort
+from tests.harness.processes import wait_for
 
 
 @pytest.mark.parametrize("kind", [raftd.BlockingNode, raftd.SharedNode])
@@ -35,3 +36,20 @@ def test_factories_do_not_wait_for_the_start(kind, declared, tmp_path):
         assert node.client.status()
     defaults = [part.default for part in own_schema(declared["Job"]).parts.values()]
     assert defaults == ["3", None]
+
+
+def test_a_factory_that_blocks_the_start_is_named(declared, tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr("raftd.objects.apply.recording._SLOW_FACTORY_SECONDS", 0.01)
+
+    def blocked():
+        wait_for("the warning", lambda: "waiting for a default factory of Job" in caplog.text)
+        return 3
+
+    @raftd.storable
+    @dataclass
+    class Job:
+        retries: int = field(default_factory=blocked)
+
+    objects, port = {"jobs": raftd.ReplicatedDict()}, ReservedPort()
+    with raftd.BlockingNode(1, {1: port.address}, data_dir=tmp_path, objects=objects):
+        assert own_schema(declared["Job"]).parts["retries"].default == "3"

@@ -7,6 +7,7 @@ those of their schema: release 0.3.0 made keys from the class as it was at the t
 import json
 import logging
 import re
+import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -37,6 +38,7 @@ _OBJECT_PREFIX: Final = "@"
 _MANGLED: Final = re.compile(r"_[^_].*?__.+(?<!__)")
 _CODEC: Final = text_of, parse_text
 _STEP_ITEMS: Final = 200
+_SLOW_FACTORY_SECONDS: Final = 5.0
 COMMAND_BYTES: Final = 1024 * 1024
 """Schemas or keys beyond this go into further commands, even if an entry could hold them."""
 
@@ -57,7 +59,7 @@ _log = logging.getLogger("raftd")
 def own_schemas(state: State) -> dict[str, Schema]:
     """Return the schemas of this program: of all declared classes, and of the objects."""
     forms = list(classes.BY_NAME.items())
-    return {name: own_schema(form) for name, form in forms if _has_schema(form)} | state.mangled
+    return {name: _probed(form) for name, form in forms if _has_schema(form)} | state.mangled
 
 
 def probe_defaults() -> None:
@@ -69,7 +71,29 @@ def probe_defaults() -> None:
         refuse_probe()
     for form in list(classes.BY_NAME.values()):
         if isinstance(form, classes.Record):
-            own_schema(form)
+            _probed(form)
+
+
+def _probed(form: classes.Form) -> Schema:
+    """Return the schema of a class, and warn while one of its factories holds up the node."""
+    if form.schema is not None or not isinstance(form, classes.Record):
+        return own_schema(form)
+    timer = threading.Timer(_SLOW_FACTORY_SECONDS, _warn_of_factory, [form.name])
+    timer.start()
+    try:
+        return own_schema(form)
+    finally:
+        timer.cancel()
+        timer.join()
+
+
+def _warn_of_factory(name: str) -> None:
+    _log.warning(
+        "the node is waiting for a default factory of %s, which it runs to record its value; if"
+        " that needs this node, or a lock that the caller of start() holds, remove the factory and"
+        " pass the field to the constructor",
+        name,
+    )
 
 
 def _has_schema(form: classes.Form) -> bool:
