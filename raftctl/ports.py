@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import errno
+import itertools
 import random
 from typing import Final
 
@@ -17,7 +18,8 @@ _HELD: Final[collections.deque[ReservedPort]] = collections.deque(maxlen=256)
 
 def free_port() -> int:
     """Return a loopback port that no process uses, and that no second call returns."""
-    for port in random.sample(_PORTS, len(_PORTS)):
+    first = random.randrange(len(_PORTS))  # noqa: S311
+    for port in itertools.chain(_PORTS[first:], _PORTS[:first]):
         try:
             _HELD.append(ReservedPort(port))
         except OSError as error:

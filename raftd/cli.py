@@ -1,5 +1,6 @@
 """The ``raftd`` command: its options come from the table in options.py."""
 
+import gc
 import json
 import os
 import signal
@@ -86,6 +87,8 @@ def _run(
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP, signal.SIGUSR1})
         context = click.get_current_context()
         context.call_on_close(lambda: signal.pthread_sigmask(signal.SIG_SETMASK, mask))
+        gc.disable()  # Collections would take a fifth of these imports; the daemon enables them.
+        context.call_on_close(gc.enable)
     settings: DaemonConfig | None = None
     try:
         settings = load(flags, file=Path(os.path.expanduser(config_file)) if config_file else None)

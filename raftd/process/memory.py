@@ -33,6 +33,7 @@ _CGROUPS: Final = Path("/sys/fs/cgroup")
 def set_up() -> None:
     """Configure the garbage collector and the allocator; call it before threads are started."""
     gc.set_threshold(20_000, 20, 20)
+    gc.enable()
     _call_glibc("mallopt", _M_MMAP_THRESHOLD, _MMAP_BYTES)
     _call_glibc("mallopt", _M_TRIM_THRESHOLD, _TRIM_BYTES)
     # Otherwise each of RocksDB's threads keeps free memory of its own.

@@ -7,6 +7,7 @@ For each daemon one more process waits for its end and reports the exit status.
 from __future__ import annotations
 
 import ctypes
+import gc
 import importlib
 import json
 import os
@@ -105,6 +106,7 @@ def _serve() -> None:
     from raftd.cli import main
     from raftd.state_machine import kv  # noqa: F401
 
+    gc.freeze()  # Or the first collection of each daemon would copy all pages.
     libc = ctypes.CDLL(None)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # Its children report to the tests.
     requests = socket.socket(fileno=0)
