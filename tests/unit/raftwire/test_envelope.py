@@ -7,10 +7,12 @@ from hypothesis import given, strategies as st
 
 from raftwire.envelope import (
     CONTROL,
+    NAMED,
     ORIGIN_BYTES,
     PROPOSAL,
     Origin,
     check_key,
+    pack_named,
     pack_origin,
     split_origin,
     unpack_origin,
@@ -41,13 +43,23 @@ def test_origins_of_control_entries_are_decoded(node: int, incarnation: int, seq
     assert split_origin(packed + b"rest") == (Origin(CONTROL, node, incarnation, sequence), b"rest")
 
 
-@given(st.binary(max_size=ORIGIN_BYTES + KEY_BYTES_MAX + 5))
+_almost_valid = st.tuples(
+    st.sampled_from([bytes([kind]) for kind in (PROPOSAL, CONTROL, NAMED)]),
+    st.binary(min_size=ORIGIN_BYTES - 1, max_size=ORIGIN_BYTES - 1),
+    st.text("\0\1\2aé", max_size=6).map(str.encode),
+).map(b"".join)
+
+
+@given(st.binary(max_size=ORIGIN_BYTES + KEY_BYTES_MAX + 5) | _almost_valid)
 def test_any_bytes_are_decoded_exactly_or_refused(context: bytes) -> None:
     try:
         origin = unpack_origin(context)
     except MessageError:
         return
-    assert (pack_origin(*origin) if origin else b"") == context
+    if origin and origin.kind == NAMED:
+        assert pack_named(*origin[1:]) == context
+    else:
+        assert (pack_origin(*origin[:-1]) if origin else b"") == context
 
 
 @pytest.mark.parametrize(
