@@ -116,7 +116,7 @@ define checks
 	wait $$! || failed=1; \
 	if ((failed)); then echo "== one of the checks above failed; the tests follow"; fi; \
 	echo "== pytest"; \
-	$(BIN)/pytest -q -n "$$(($$(nproc) * 2))" --dist loadfile --no-loadscope-reorder $(1) $(ARGS) || failed=1; \
+	$(BIN)/pytest -q -n "$$(($$(nproc) * 3))" --dist loadfile --no-loadscope-reorder $(1) $(ARGS) || failed=1; \
 	exit "$$failed"
 endef
 

@@ -75,8 +75,22 @@ _LONG = (
 """Folders with the longest tests, which run first."""
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def _sample_cases(items: list[pytest.Item], seed: int) -> None:
+    """Mark the cases of a test as long, except for as many as its mark ``sample`` says."""
+    tests: dict[str, list[pytest.Item]] = {}
+    for item in items:
+        if item.get_closest_marker("sample") and not item.get_closest_marker("long"):
+            tests.setdefault(item.nodeid.partition("[")[0], []).append(item)
+    for name, cases in tests.items():
+        (count,) = cases[0].get_closest_marker("sample").args
+        random.Random(f"{seed} {name}").shuffle(cases)
+        for item in cases[count:]:
+            item.add_marker("long")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Run the longest tests first, so that no worker is idle at the end."""
+    _sample_cases(items, config.getoption("--seed"))
 
     def rank(item: pytest.Item) -> int:
         path = item.nodeid.partition("/")[2]

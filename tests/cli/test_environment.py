@@ -265,6 +265,7 @@ def test_control_characters_of_a_hostile_node_are_escaped(
 
 
 @pytest.mark.parametrize("name", sorted(COMMANDS))
+@pytest.mark.sample(20)
 def test_unusual_arguments_end_with_an_exit_code_of_the_manual(
     name: str, hostile: FakeNode, ctl: Ctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -104,6 +104,7 @@ def test_a_call_keeps_the_cache_of_another_read(member):
 
 @pytest.mark.parametrize("pattern", caches.PATTERNS)
 @pytest.mark.usefixtures("declared")
+@pytest.mark.sample(3)
 def test_all_short_sequences(pattern):
     read, upkeeps = caches.PATTERNS[pattern]
     for upkeep in upkeeps:

@@ -29,6 +29,7 @@ _HISTORIES = {
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("name", _HISTORIES)
+@pytest.mark.sample(7)
 def test_members_agree(kind, name):
     first, *later = _HISTORIES[name]
     history = History(kind, True, first)
@@ -65,5 +66,6 @@ def test_the_factory_of_a_field_that_is_not_an_argument_changes():
 
 
 @pytest.mark.parametrize("seed", range(5))
+@pytest.mark.sample(2)
 def test_generated_histories(seed):
     histories.run(seed)

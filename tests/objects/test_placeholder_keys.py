@@ -165,5 +165,6 @@ def test_carried_fields_count_in_the_hash_so_that_loading_is_not_quadratic(field
 
 
 @pytest.mark.parametrize("seed", [0, 2, 22, 24, 25, 27, 35, 37, 39, 75])
+@pytest.mark.sample(3)
 def test_generated_values_are_kept_and_moved_alike(seed):
     missing.run(seed)

@@ -74,6 +74,7 @@ def releases(kind, factory):
         *("lambda: frozenset('abc')", "lambda: [{1, 2}, (3, 'é')]"),
     ],
 )
+@pytest.mark.sample(15)
 def test_an_upgrade_and_its_rollback(kind, factory):
     old, new = releases(kind, factory)
     cluster = Cluster(old)

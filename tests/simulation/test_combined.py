@@ -32,6 +32,7 @@ def test_new_seeds_violate_nothing():
     assert not run_some(START, 4, 0, {"profile": "combined"}).failures
 
 
+@pytest.mark.long
 def test_the_generator_commits_entries():
     # Fixed seeds: those of some days are all idle.
     total = run_some(0, 4, 0, {"profile": "combined"})

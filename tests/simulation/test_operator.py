@@ -25,6 +25,7 @@ def test_new_seeds_violate_nothing():
     assert not run_some(START, 4, 0, {"profile": "operator"}).failures
 
 
+@pytest.mark.long
 def test_the_generator_begins_changes():
     # Fixed seeds: those of some days begin none.
     total = run_some(0, 4, 0, {"profile": "operator"})

@@ -76,6 +76,7 @@ def test_new_seeds_cover_everything(campaign: Total) -> None:
     assert not missing(campaign.counters)
 
 
+@pytest.mark.long
 def test_a_run_does_not_depend_on_the_order_of_hashes() -> None:
     runs = []
     for hash_seed in ("1", "2"):

@@ -12,6 +12,7 @@ _WHY_NOT = spaces.missing()
 
 
 @pytest.mark.skipif(bool(_WHY_NOT), reason=_WHY_NOT)
+@pytest.mark.long
 def test_hosts_of_their_own_with_failing_disks() -> None:
     kinds = [kind for kind in spaces.kinds() if kind.kind in ("disk", "net")]
     tally = Round(7, 10.0, kinds, tell=print, make=spaces.SpaceScene).run()

@@ -193,6 +193,7 @@ def test_a_mounted_disk_forgets_what_was_not_flushed(disk: ForgetfulDisk) -> Non
 
 
 @mounted
+@pytest.mark.long
 def test_nothing_is_lost_with_the_power() -> None:
     chosen = [kind for kind in kinds() if kind.kind == "power"]
     tally = Round(4, 12.0, chosen, tell=print, make=PowerScene).run()

@@ -46,6 +46,7 @@ NEIGHBOURS: Final = 25
 
 
 @pytest.mark.parametrize(("name", "seed", "check"), QUICK, ids=[one[0] for one in QUICK])
+@pytest.mark.sample(5)
 def test_a_planted_bug_is_caught(name: str, seed: int, check: str) -> None:
     verdict = hunt(name, seed, NEIGHBOURS)
     assert verdict.caught
