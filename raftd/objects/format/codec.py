@@ -25,7 +25,7 @@ from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
-from decimal import Decimal
+from decimal import Decimal, localcontext
 from functools import lru_cache, partial
 from typing import Any, Final
 
@@ -246,7 +246,8 @@ def own_schema(form: classes.Form) -> Schema:
             with using(OUTSIDE), using_schemas({}):  # These would give sets another order.
                 own = getattr(form.kind.__hash__, "__wrapped__", form.kind.__hash__)
                 hashing = "" if own is None else "identity" if own is object.__hash__ else "value"
-                form.schema = Schema(form.family, form.parts(text), hashing=hashing)
+                with localcontext(standard_types.DECIMAL_CONTEXT):  # As in a method.
+                    form.schema = Schema(form.family, form.parts(text), hashing=hashing)
         finally:
             applying.version = outer
     return form.schema

@@ -3,6 +3,7 @@
 The oracle: a method gets the present value, whatever the object held when its member started.
 """
 
+from decimal import localcontext
 from itertools import product
 
 from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Wrong
@@ -58,8 +59,22 @@ def restart(kind, read):
             raise Wrong(f"{read} is {expected}, and the new instance has {found}")
 
 
+def add_rounded_field(kind):
+    """Add a field whose factory divides, in a program with its own decimal context."""
+    fields = [Field("a", factory="int"), Field("b", factory="lambda: Decimal(1) / 12")]
+    old, new = (f"{record(kind, fields[:n])}{_ROOT}from decimal import Decimal" for n in (1, 2))
+    with localcontext(prec=6):
+        cluster = Cluster(old)
+        for node in cluster.nodes:
+            node.start(Program(new), node.checkpoint())
+            cluster.prepare(node)
+            cluster.call(node, "add")
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     kinds = [kind for kind in RECORDS if "tuple" not in kind and CLUSTER_VERSION >= 4]
     for kind, read in product(kinds, READS):
         yield f"{kind}: its factory returns {read}.", restart, (kind, read)
+    for kind in kinds:
+        yield f"{kind}: its factory rounds a Decimal.", add_rounded_field, (kind,)
