@@ -118,6 +118,8 @@ class _Admission:
                     yield self._missing_part(name, schema, key)
             if schema.family == schemas.ENUM:
                 yield self._merged_keys(name, schema, own[name])
+            if schema.family == schemas.FLAG:
+                yield self._named_bit(name, schema, own[name])
             yield from self._changed_aliases(name, schema, own[name])
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield self._changed_hooks(form)
@@ -146,6 +148,24 @@ class _Admission:
                         f" items of a set in {where} would become one; give it its earlier value,"
                         " and first remove one of them"
                     )
+        return ""
+
+    def _named_bit(self, name: str, schema: Schema, own: Schema) -> str:
+        """Look for a stored bit without a name, which only this member would store under one."""
+        bits = {key: part.first for key, part in schema.parts.items() if not part.is_retired}
+        changed = [key for key, part in own.parts.items() if bits.get(key) != part.first]
+        named = sum(int(part.first or 0) for part in own.parts.values())
+
+        def has_one(stored: Stored) -> bool:
+            flags = normalize(stored, {}, schema, json.loads).notes[NAMES]
+            return any(type(flag) is int and flag & named for flag in flags)
+
+        if changed and (where := self._find(name, has_one)):
+            return (
+                f"{name}.{' or '.join(changed)} now has a bit that a value in {where} has without"
+                " a name, as from ALL = 0xFF, so members would store it differently; use a"
+                " bit that no value has, or first clear that bit in those values"
+            )
         return ""
 
     def _changed_aliases(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
@@ -288,6 +308,11 @@ class _Admission:
                 return classes.version_name(stored.notes.get(VERSION, 1)) == key
             notes = normalize(stored, {}, schema, json.loads).notes
             return bool(key in notes[NAMES] if NAMES in notes else stored.data == key)
+
+        return self._find(name, has_it)
+
+    def _find(self, name: str, has_it: Callable[[Stored], bool]) -> str:
+        """Return an attribute or a default with such an instance of a class."""
 
         def is_in(text: str | None) -> bool:
             return any(has_it(one) for one, _ in _walk(json.loads(text or "null"), name, False))

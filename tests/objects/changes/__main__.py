@@ -21,6 +21,7 @@ from tests.objects.changes import (
     pydantic_defaults,
     reach,
     subclasses,
+    unnamed_bits,
 )
 from tests.objects.changes.cluster import CLUSTER_VERSION, Wrong
 from tests.objects.changes.run import Run, combinations
@@ -52,6 +53,7 @@ def _trials(options):
             *newcomers.trials(),
             *pydantic_defaults.trials(),
             *subclasses.trials(),
+            *unnamed_bits.trials(),
         ):
             if all(text in name for text in options.only):
                 yield name, options.first, function, arguments

@@ -1,0 +1,63 @@
+"""A stored flag has bits without a name, and its class gains or renumbers a member.
+
+The oracle: the value keeps its meaning on all members, or the release is refused with advice.
+"""
+
+from itertools import product
+
+from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Refused, Wrong
+
+_SOURCE = """
+import enum, raftd
+Right = raftd.storable(enum.{kind}("Right", dict({members}, ALL=0xFF)))
+class Root(raftd.Replicated):
+    def __init__(self): self.held = {place}
+    @raftd.replicated
+    def grant(self, right): self.held |= {{right}}
+    @raftd.replicated
+    def revoke(self): self.held.clear()
+    @raftd.replicated
+    def has(self, right): return right in self.held, list(self.held)
+"""
+
+PLACES = ("set()", "raftd.ReplicatedSet()")
+CHANGES = (
+    ("Flag", "READ=2"),
+    ("Flag", "READ=1, SHARE=2"),
+    ("Flag", "SHARE=1, READ=2"),
+    ("Flag", "READ=1, SHARE=256"),
+    ("IntFlag", "READ=1, SHARE=2"),
+    ("IntFlag", "READ=1, SHARE=256"),
+)
+
+
+def upgrade(kind, members, place):
+    old, new = (_SOURCE.format(kind=kind, members=m, place=place) for m in ("READ=1", members))
+    cluster, right = Cluster(old), "ALL"
+    last = cluster.nodes[-1]
+    cluster.call(last, "grant", last.program.module.Right[right])
+    for node in cluster.nodes:
+        node.program.enter()
+        saved = node.checkpoint()
+        try:
+            node.start(Program(new), saved)
+        except Refused as error:
+            if "256" in members or "clear that bit" not in str(error):
+                raise Wrong(error) from None
+            node.start(Program(old), saved)
+            cluster.call(last, "revoke")
+            cluster.call(last, "grant", last.program.module.Right[right := "READ"])
+            node.start(Program(new), node.checkpoint())
+        cluster.prepare(node)
+        if not cluster.call(last, "has", last.program.module.Right[right])[0]:
+            raise Wrong(f"the set has lost {right}")
+
+
+def trials():
+    """Yield the name of each trial, a function that raises Wrong, and its arguments."""
+    for (kind, members), place in product(CHANGES, PLACES) if CLUSTER_VERSION >= 4 else ():
+        yield (
+            f"{kind} with unnamed bits gets {members}, in {place}.",
+            upgrade,
+            (kind, members, place),
+        )
