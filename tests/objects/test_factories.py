@@ -21,6 +21,11 @@ def test_a_factory_of_pydantic_gets_the_present_value():
     factories.restart("pydantic model", "root.count")
 
 
+@pytest.mark.parametrize("kind", ["dataclass", "pydantic model"])
+def test_a_new_field_whose_factory_fails_is_refused(kind):
+    factories.add_failing_field(kind)
+
+
 def test_making_a_schema_sends_no_request(declared, tmp_path, monkeypatch):
     """A starting node would wait for itself."""
     node = raftd.BlockingNode(1, {1: "127.0.0.1:1"}, data_dir=tmp_path / "data")

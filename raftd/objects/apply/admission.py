@@ -123,6 +123,13 @@ class _Admission:
             yield from self._changed_aliases(name, schema, own[name])
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield self._changed_hooks(form)
+            for key, error in form.failures.items() if form else ():
+                if key not in schema.parts:
+                    yield (
+                        f"the factory of the new field {name}.{key} raises {error}, so older values"
+                        " would have no default; set up all that it needs before start(), or give"
+                        " the field a constant default"
+                    )
             for key, part in own[name].parts.items() if schema.hashing else ():
                 if key not in schema.parts and part.default and part.default[0] in "[{":
                     yield self._broken_hash(name, key)

@@ -15,7 +15,7 @@ from types import MemberDescriptorType, MethodType
 from typing import Any, Final, TypeVar, overload
 
 from raftd.objects.format import pydantic_fields, schemas, standard_types
-from raftd.objects.format.features import probing_defaults, run_factory
+from raftd.objects.format.features import ProbeRefused, probing_defaults, run_factory
 from raftd.objects.format.schemas import Part, Schema
 
 T = TypeVar("T")
@@ -52,6 +52,7 @@ class Form:
         defaults: The fields whose default is a constant, with that value.
         is_enum: A value that it cannot read is then a newer member, rather than malformed.
         schema: The schema of the class in this program, once `codec.own_schema` has made it.
+        failures: The errors of the factories that raised while the schema was made, by field.
         follows_log: Its constructor takes the recorded defaults; see `defaults`.
     """
 
@@ -64,6 +65,7 @@ class Form:
         self.names: list[str] = []
         self.defaults: dict[str, Any] = {}
         self.schema: Schema | None = None
+        self.failures: dict[str, str] = {}
         self.follows_log = False
         self._stored = dict(renamed)
         self._own = {stored: own for own, stored in renamed.items()}
@@ -302,8 +304,12 @@ class Record(Form):
             field, texts = self._validated.get(name), set()
             factory = field.default_factory if field else self._factories.get(name)
             if factory is not None and self._initials[name][0] is _MISSING:
-                with suppress(Exception), probing_defaults():  # It may want the other fields.
-                    texts = {text(run_factory(factory)), text(run_factory(factory))}
+                try:
+                    with suppress(ProbeRefused), probing_defaults():
+                        texts = {text(run_factory(factory)), text(run_factory(factory))}
+                except Exception as error:
+                    if not self._is_indirect(name):
+                        self.failures[name] = repr(error)
             self._made[name] = texts
         return next(iter(self._made[name])) if len(self._made[name]) == 1 else None
 
@@ -412,7 +418,7 @@ def _or_none(value: Any) -> Any:
 
 
 def _constant_of(factory: Callable[[], Any]) -> Any:
-    with suppress(Exception):  # A factory of pydantic may want the other fields.
+    with suppress(Exception, ProbeRefused):  # A factory of pydantic may want the other fields.
         first, second = run_factory(factory), run_factory(factory)
         if first == second:  # Otherwise it is a clock or a random id, and members would differ.
             return first

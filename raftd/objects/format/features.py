@@ -128,15 +128,19 @@ def probing_defaults() -> Iterator[None]:
         applying.probes_defaults = outer
 
 
+class ProbeRefused(BaseException):
+    """Not an `Exception`, since a factory that handles those might cache or log its fallback."""
+
+
 def run_factory(factory: Callable[[], Any]) -> Any:
-    """Return its value; RuntimeError if that is only its fallback after `refuse_probe`."""
+    """Return its value; `ProbeRefused` if it uses a replicated object, even if it catches that."""
     before, value = applying.refused_probes, factory()
     return value if applying.refused_probes == before else refuse_probe()
 
 
 def refuse_probe() -> NoReturn:
     applying.refused_probes += 1
-    raise RuntimeError("a replicated object cannot be used while raftd looks for constant defaults")
+    raise ProbeRefused("a replicated object cannot be used while raftd looks for constant defaults")
 
 
 def lacking(what: str) -> NoReturn:

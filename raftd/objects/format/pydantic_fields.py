@@ -11,6 +11,7 @@ from dataclasses import MISSING
 from functools import partial
 from typing import Any
 
+from raftd.objects.format.features import ProbeRefused
 from raftd.objects.format.schemas import Part
 
 
@@ -85,10 +86,10 @@ def converted_default(
     Args:
         earlier: The defaults of the fields before it, which its validators may use.
     """
-    with suppress(Exception):  # Its validators need a field without a default.
+    with suppress(Exception, ProbeRefused):  # Its validators need a field without a default.
         given = copy.deepcopy(earlier | {name: default})
         return _validator_of_field(kind, name, list(earlier)).validate_python(given)[0][name]
-    with suppress(Exception):
+    with suppress(Exception, ProbeRefused):
         adapter = sys.modules["pydantic"].TypeAdapter(field.rebuild_annotation())
         return adapter.validate_python(copy.deepcopy(default))
     return default

@@ -6,10 +6,11 @@ The oracle: a method gets the present value, whatever the object held when its m
 from decimal import localcontext
 from itertools import product
 
-from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Wrong
+from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Refused, Wrong
 from tests.objects.changes.kinds import RECORDS, Field, record
 
 _ROOT = """
+import functools
 class Root(raftd.Replicated):
     of_class = 0
     def __init__(self):
@@ -25,7 +26,11 @@ class Root(raftd.Replicated):
 def part(name): return object.__getattribute__(root, name)  # As a global variable would hold it.
 def or_else(read):
     try: return read()
-    except Exception: return id(root)  # Another constant at each start, as from the environment.
+    except: return id(root)  # Another constant at each start, as from the environment.
+@functools.cache
+def offset():
+    try: return root.count * 0
+    except Exception: return 100
 """
 
 READS = (
@@ -39,6 +44,7 @@ READS = (
     "sum(1 for _ in part('jobs'))",
     "or_else(lambda: root.count)",
     "or_else(part('jobs').size)",
+    "offset() + root.count",
 )
 
 
@@ -71,6 +77,20 @@ def add_rounded_field(kind):
             cluster.call(node, "add")
 
 
+def add_failing_field(kind):
+    """Add a field whose factory fails at the start; a field that had it all along is accepted."""
+    fields = [Field(name, factory="lambda: set_after_the_start") for name in "ab"]
+    old, new = (record(kind, fields[:n]) + _ROOT for n in (1, 2))
+    node = Cluster(old).nodes[0]
+    node.start(Program(old), node.checkpoint())
+    try:
+        node.start(Program(new), node.checkpoint())
+    except Refused as refusal:
+        if "Item.b raises NameError" in str(refusal):
+            return
+    raise Wrong("older values would have None in the new field")
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     kinds = [kind for kind in RECORDS if "tuple" not in kind and CLUSTER_VERSION >= 4]
@@ -78,3 +98,4 @@ def trials():
         yield f"{kind}: its factory returns {read}.", restart, (kind, read)
     for kind in kinds:
         yield f"{kind}: its factory rounds a Decimal.", add_rounded_field, (kind,)
+        yield f"{kind}: its new factory fails.", add_failing_field, (kind,)
