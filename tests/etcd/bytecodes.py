@@ -19,7 +19,7 @@ from h2.connection import H2Connection
 import raftd
 from raftctl.ports import free_port
 from raftd.etcd.port import etcd_server
-from raftd.service import budget
+from raftd.service import availability, budget
 from raftd.telemetry.logger import new_log
 from tests.bench.machine import scratch
 from tests.etcd.grpc_client import BY_PATH
@@ -136,8 +136,8 @@ async def measure(folder, protocols, names):
         # As at a high rate, however slow this machine is: writes are counted, not logged.
         port.backend.service.audit._written._most = 0
         # On a busy machine most requests would meet this timer, or the end of a round.
-        port.backend.service.availability.close()
         with (
+            patch.object(availability, "_CHECK_SECONDS", 3600),
             patch.object(budget, "clock", lambda: 0.0),
             contextlib.closing(etcd_server(port.backend.service, new_log())) as server,
         ):
