@@ -3,11 +3,16 @@
 import argparse
 import gc
 import logging
+import multiprocessing
+import os
 import random
 import secrets
 import shlex
 import sys
 import traceback
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+from itertools import islice
 
 from tests.objects.changes import (
     caches,
@@ -34,6 +39,7 @@ def _options():
     add("--first", type=int, default=secrets.randbelow(10**9), help="by default a random seed")
     add("--only", nargs="+", default=[], metavar="TEXT", help="cases with all these in their name")
     add("--no-matrix", action="store_true", help="only the seeds")
+    add("--jobs", type=int, default=len(os.sched_getaffinity(0)), help="processes")
     return parser.parse_args()
 
 
@@ -76,11 +82,12 @@ def _run(case, place, seed):
     Run(case, place, seed).run()
 
 
-def main():
+def _run_share(options, job):
+    """Return how many trials one process has run, and how many were wrong."""
     logging.disable()
     gc.set_threshold(20_000)
-    options, count, wrong = _options(), 0, 0
-    for name, seed, function, arguments in _trials(options):
+    count = wrong = 0
+    for name, seed, function, arguments in islice(_trials(options), job, None, options.jobs):
         count += 1
         try:
             function(*arguments)
@@ -89,6 +96,14 @@ def main():
             text = error if isinstance(error, Wrong) else traceback.format_exc(limit=-4)
             repeat = f"--seeds 0 --first {seed} --only {shlex.quote(name)}"
             print(f"{name} {text}\n  repeat: python -m tests.objects.changes {repeat}", flush=True)
+    return count, wrong
+
+
+def main():
+    options = _options()
+    with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("fork")) as pool:
+        shares = pool.map(partial(_run_share, options), range(options.jobs))
+        count, wrong = map(sum, zip(*shares, strict=True))
     print(f"{count} trials from seed {options.first}: {wrong} wrong")
     return bool(wrong)
 
