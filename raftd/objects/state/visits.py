@@ -380,7 +380,7 @@ class _StandIn:
 
 
 class _Dict(_StandIn):
-    _base = dict
+    _base: Any = dict
 
     def __iter__(self) -> Iterator[Any]:
         return iter(self._part)
@@ -399,6 +399,13 @@ class _Dict(_StandIn):
     def __setitem__(self, key: Any, item: Any) -> None:
         self._write(key, item)
 
+    # By the operator, since the classes of both sides decide: a Counter inherits dict's __ror__.
+    def __or__(self, other: Any) -> Any:
+        return self._whole() | other
+
+    def __ror__(self, other: Any) -> Any:
+        return other | self._whole()
+
     def get(self, key: Any, default: Any = None) -> Any:
         return self[key] if key in self._part else default
 
@@ -412,6 +419,18 @@ class _Dict(_StandIn):
 
     def items(self) -> Collection[Any]:
         return _Items(self)  # type: ignore[arg-type]
+
+
+class _OrderedDict(_Dict):
+    """Holds the order too, which ``==`` of another one reads without calling a method."""
+
+    _base: Any = OrderedDict
+
+    def _fill(self) -> None:
+        self._base.clear(self)
+        put = self._base.__setitem__  # Its ``__init__`` would call that of the stand-in.
+        for key, item in dict(self._part).items():
+            put(self, key, item)
 
 
 class _Items(ItemsView[Any, Any]):
@@ -525,7 +544,8 @@ def _stand_in_for(kind: Any, own: Any) -> Any:
 _STAND_INS: Final[dict[type, Any]] = {
     kind: _stand_in_for(kind, own)
     for kind, own in (
-        *((kind, _Dict) for kind in (dict, defaultdict, OrderedDict, Counter)),
+        *((kind, _Dict) for kind in (dict, defaultdict, Counter)),
+        (OrderedDict, _OrderedDict),
         (list, _List),
         (deque, _Sequence),
         (set, _Set),
