@@ -67,6 +67,7 @@ def test_requests_of_the_asyncio_client_wait_behind_each_other(thin):
 @pytest.mark.long
 def test_many_proposals_a_watch_and_a_backup(thin):
     with thin[1](Client) as client:
+        client.status(timeout=DEADLINE)
         items = [VALUE[:100_000]] * 7
         errors = [done.error for done in client.propose_many(items, state_machine="log")]
         assert errors == [None] * len(items)
