@@ -11,8 +11,10 @@ import operator
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, ItemsView, Iterator, ValuesView
 from contextlib import suppress
+from itertools import tee
 from typing import Any, Final
 
+from raftd.objects.format.codec import ItemView
 from raftd.objects.state.private import Fingerprint, is_watched, mutable_parts, save
 
 LARGE_ITEMS: Final = 500
@@ -28,6 +30,13 @@ _HARMLESS: Final = frozenset(
     " difference symmetric_difference __and__ __rand__ __sub__ __rsub__ __xor__ __rxor__".split()
 )
 """The methods that change nothing, and return no item that could be changed."""
+
+_REPEATED: Final = frozenset(
+    "__setitem__ __delitem__ __iadd__ __ior__ __isub__ __ixor__ append appendleft"  # noqa: SIM905
+    " discard extend extendleft insert move_to_end pop popitem popleft remove rotate subtract"
+    " update difference_update symmetric_difference_update".split()
+)
+"""The changes that a stand-in repeats on its own items; filling it would make a loop quadratic."""
 
 _NOT_PASSED_ON: Final = frozenset(
     "__new__ __init__ __getattribute__ __class_getitem__ __missing__ fromkeys".split()  # noqa: SIM905
@@ -304,7 +313,7 @@ def _set_item(kind: Any, container: Any, key: Any, item: Any) -> None:
         kind.__setitem__(container, key, item)
 
 
-class _StandIn:
+class _StandIn(ItemView):
     """Outside a read it passes everything on to its container, and saves nothing."""
 
     _kind: Any  # The class of the container.
@@ -326,7 +335,19 @@ class _StandIn:
 
     def _fill(self) -> None:
         self._base.clear(self)
-        self._base.__init__(self, self._part)
+        self._base.__init__(self, self._part, *([self._part.maxlen] if self._base is deque else []))
+
+    def _repeat(self, name: str, args: list[Any], kwargs: dict[str, Any], result: Any) -> None:
+        """Do to the items that it holds what a method has done to the container."""
+        if self._kind is set and name == "pop":
+            self._hold(result, _ABSENT)
+        elif self._kind is Counter and name in ("update", "subtract"):
+            for key in Counter(*args, **kwargs):
+                self._hold(key, self._part[key])
+        elif self._kind is Counter and name.startswith("__i"):  # These visit all items anyway.
+            self._fill()
+        else:
+            getattr(self._base, name)(self, *args, **kwargs)
 
     def _is_current(self) -> bool:
         if self._base.__len__(self) != len(self._part):
@@ -372,8 +393,10 @@ class _StandIn:
     def __class__(self) -> Any:
         return self._kind
 
-    def __copy__(self) -> Any:
+    def copy(self) -> Any:
         return copy.copy(self._whole())
+
+    __copy__ = copy
 
     def __reduce_ex__(self, protocol: Any) -> Any:
         return self._whole().__reduce_ex__(protocol)
@@ -491,6 +514,10 @@ class _List(_Sequence):
         super()._hold(key, item)
         self._mark = self._marked()
 
+    def _repeat(self, *call: Any) -> None:
+        super()._repeat(*call)
+        self._mark = self._marked()
+
     def _take_back(self) -> None:
         if self._mark != (mark := self._marked()):
             self._mark = mark
@@ -526,7 +553,24 @@ def _passing_on(name: str) -> Callable[..., Any]:
         finally:
             self._fill()
 
-    return harmless if name in _HARMLESS else other
+    def repeated(self: _StandIn, /, *args: Any, **kwargs: Any) -> Any:
+        whole = self._whole()
+        given = [whole if each is self else each for each in args]
+        again = given.copy()
+        for at, each in enumerate(given):
+            if isinstance(each, Iterator) and (takes_items or type(args[0]) is slice):
+                given[at], again[at] = tee(each)
+        try:
+            result = getattr(whole, name)(*given, **kwargs)
+            with suppress(LookupError, ValueError):  # The container was changed directly, too.
+                self._repeat(name, again, kwargs, result)
+            return result
+        finally:
+            if not self._is_current():
+                self._fill()
+
+    takes_items = name.startswith(("extend", "subtract", "__i")) or name.endswith("update")
+    return harmless if name in _HARMLESS else repeated if name in _REPEATED else other
 
 
 def _stand_in_for(kind: Any, own: Any) -> Any:

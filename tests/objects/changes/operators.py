@@ -1,4 +1,4 @@
-"""A read uses an operator on a large container and another one, which is large or its own.
+"""A read combines a large container with another one, changes it in a loop, or sends it.
 
 The oracle: it gets what Python gives for plain containers, and leaves no trace in the items.
 """
@@ -7,7 +7,9 @@ import operator
 from collections import Counter, OrderedDict, defaultdict, deque
 from functools import partial
 from itertools import product
+from unittest.mock import patch
 
+from raftd.objects.format.codec import encode
 from raftd.objects.state import runner
 from tests.objects.changes.cluster import CLUSTER_VERSION, Node, Program, Wrong
 
@@ -25,6 +27,22 @@ _DICTS["subclass"] = type("Recent", (OrderedDict,), {})
 _OTHERS = {"Counter": Counter, "list": list, "deque": deque, "set": set}
 PAIRS = [*product([*_DICTS, "Counter"], repeat=2), *((k, k) for k in ("list", "deque", "set"))]
 _OPERATORS = ("eq", "ne", "le", "gt", "or_", "and_", "xor", "add", "sub")
+STORABLE = ("dict", "OrderedDict", "defaultdict", "Counter", "list", "set")
+
+_STATEMENTS = {
+    "dict OrderedDict defaultdict Counter": "del c[i]; c.pop(i); c.pop(-i, None); c.popitem();"
+    " c.update({-i: 1, i: 3}); c.update(iter([(i, 3)]), a=i)",
+    "dict OrderedDict defaultdict": "c |= {-i: 1}",
+    "OrderedDict": "c.move_to_end(i); c.move_to_end(i, last=False); c.popitem(last=False)",
+    "Counter": "c.update('aab'); c.subtract(iter([i, i, -i]))",
+    "list deque": "c[i] = -i; del c[i]; c.pop(); c.remove(i); c.insert(i, 0); c += [i];"
+    " c.extend(iter([i, 0]))",
+    "list": "c[i : i + 2] = iter([0]); c.pop(0)",
+    "deque": "c.append(i); c.appendleft(i); c.popleft(); c.rotate(i); c.extendleft([i, 0])",
+    "set": "c.discard(i); c.remove(i); c.add(c.pop()); c.update(iter([-i])); c |= {-i}; c -= {i};"
+    " c ^= {i, -i}; c.difference_update([i]); c.symmetric_difference_update([i])",
+}
+LOOPS = [pair for k, v in _STATEMENTS.items() for pair in product(k.split(), v.split("; "))]
 
 
 def make(kind, size=501):
@@ -54,7 +72,40 @@ def combine(*kinds):
             raise Wrong(f"{name} of {kinds} {sizes} gives {found:.60} instead of {expected:.60}")
 
 
+def _read(kind, function):
+    state = Node(Program(_SOURCE.format(kind, kind)), CLUSTER_VERSION).machine.state
+    return runner.run_read(state, "read", [lambda left, _: function(left)], {})
+
+
+def repeat(kind, statement):
+    """Also check the items that built-in functions see, and that they are not copied each time."""
+
+    def change(container):
+        for number in range(1, 5):
+            exec(statement, {"c": container, "i": number})
+        base = getattr(container, "_base", type(container))
+        items = base.items(container) if isinstance(container, dict) else base.__iter__(container)
+        return container, set(items) if kind == "set" else list(items)
+
+    def check(container):
+        with patch.object(type(container), "_fill", side_effect=Wrong("it is copied again")):
+            if change(container) != change(make(kind)):
+                raise Wrong(f"{statement} leaves other items in a large {kind}")
+
+    _read(kind, check)
+
+
+def send(kind):
+    """An exception or an undeclared named tuple passes the container on as the read got it."""
+    if encode(_read(kind, ValueError).args[0], "") != encode(make(kind), ""):
+        raise Wrong(f"a large {kind} is sent as another type")
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for kinds in PAIRS:
         yield f"a read combines a {' and a '.join(kinds)}.", combine, kinds
+    for kind, statement in LOOPS if CLUSTER_VERSION >= 4 else ():
+        yield f"a read repeats {statement} on a {kind}.", repeat, (kind, statement)
+    for kind in STORABLE:
+        yield f"a read sends a {kind}.", send, (kind,)
