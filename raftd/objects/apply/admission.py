@@ -4,6 +4,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from decimal import localcontext
 from functools import lru_cache
 from itertools import islice
@@ -16,8 +17,11 @@ from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, encode, parse, parse_text, text_of
 from raftd.objects.format.features import (
     SCHEMAS_VERSION,
+    ProbeRefused,
     applying,
     features_at,
+    probing_defaults,
+    run_factory,
     using,
     using_schemas,
 )
@@ -122,7 +126,7 @@ class _Admission:
                 yield self._named_bit(name, schema, own[name])
             yield from self._changed_aliases(name, schema, own[name])
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
-                yield self._changed_hooks(form)
+                yield _without_objects(self._changed_hooks, form)
             for key, error in form.failures.items() if form else ():
                 if key not in schema.parts:
                     yield (
@@ -361,7 +365,8 @@ class _Admission:
         found, features = self._instances(form.name), features_at(SCHEMAS_VERSION)
         while step := list(islice(found, _STEP_VALUES)):
             with using(features), using_schemas(self._recorded), localcontext(DECIMAL_CONTEXT):
-                why = next(filter(None, (_store_again(form, one, at) for at, one, _ in step)), "")
+                trials = (_without_objects(_store_again, form, one, at) for at, one, _ in step)
+                why = next(filter(None, trials), "")
             yield why
 
     def _instances(self, name: str, containing: str = "") -> Iterator[_Found]:
@@ -384,6 +389,13 @@ class _Admission:
                     is_item = marker is not None and not marker.startswith(b"@object")
                     where = path if is_item else join(path, key)
                     yield where, text, path in sets
+
+
+def _without_objects(trial: Callable[..., str], *args: Any) -> str:
+    """Try hooks, unless they use a replicated object, which does not have this data yet."""
+    with suppress(ProbeRefused), probing_defaults():
+        return str(run_factory(lambda: trial(*args)))
+    return ""
 
 
 def _hashed_in(row: bytes) -> Iterator[Any]:

@@ -15,7 +15,7 @@ from types import MemberDescriptorType, MethodType
 from typing import Any, Final, TypeVar, overload
 
 from raftd.objects.format import pydantic_fields, schemas, standard_types
-from raftd.objects.format.features import ProbeRefused, probing_defaults, run_factory
+from raftd.objects.format.features import ProbeRefused, converting, probing_defaults, run_factory
 from raftd.objects.format.schemas import Part, Schema
 
 T = TypeVar("T")
@@ -117,10 +117,10 @@ class Hooks(Form):
         self.names = [version_name(number + 1) for number in range(len(versions))]
 
     def write(self, value: Any, version: int = 1) -> Any:
-        return self.versions[version - 1][0](value)
+        return converting(self.versions[version - 1][0], value)
 
     def read(self, data: Any, version: int = 1) -> Any:
-        return self.versions[version - 1][1](data)
+        return converting(self.versions[version - 1][1], data)
 
     def _announced(self) -> list[str]:
         return self.names[1:]

@@ -30,7 +30,7 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 from raftd.objects.format import carried, classes, instances, placeholders, standard_types
-from raftd.objects.format.features import OUTSIDE, applying, using, using_schemas
+from raftd.objects.format.features import OUTSIDE, applying, converting, using, using_schemas
 from raftd.objects.format.instances import Stored
 from raftd.objects.format.nesting import parse_without_stack
 from raftd.objects.format.notes import CARRIED, EXACT, NAMES, VERSION
@@ -596,7 +596,7 @@ class _Decoder:
         try:
             if applying.has_placeholders:
                 return placeholders.fill(container, items)
-            return container(items)
+            return tuple(items) if container is tuple else converting(container, items)
         except classes.HOST_FAULTS:
             raise
         except Exception as error:

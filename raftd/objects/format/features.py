@@ -85,8 +85,11 @@ class _Applying(threading.local):
     chosen_hooks: dict[int, tuple[int, Any]] | None = None
     """Set if inner values must choose too, since a newest version failed: their versions by id."""
 
+    converts = False
+    """It is running a hook or a hash for the codec; see `converting`."""
+
     probes_defaults = False
-    """It is running factories to find constant defaults; see `probing_defaults`."""
+    """It is trying factories or hooks before the data is loaded; see `probing_defaults`."""
 
     refused_probes = 0
     """Counts the errors of `refuse_probe`, which a factory may catch."""
@@ -118,6 +121,18 @@ def using_schemas(schemas: Mapping[str, Schema]) -> Iterator[None]:
         applying.schemas = outer
 
 
+def converting(function: Callable[[Any], Any], value: Any) -> Any:
+    """Run a hook, or hash items, so that the program's objects show the state before the call.
+
+    The working copy may be half made, or lack an entry that the method has just removed.
+    """
+    outer, applying.converts = applying.converts, True
+    try:
+        return function(value)
+    finally:
+        applying.converts = outer
+
+
 @contextmanager
 def probing_defaults() -> Iterator[None]:
     """Let a factory fail if it uses a replicated object, so that it is not taken for a constant."""
@@ -140,7 +155,7 @@ def run_factory(factory: Callable[[], Any]) -> Any:
 
 def refuse_probe() -> NoReturn:
     applying.refused_probes += 1
-    raise ProbeRefused("a replicated object cannot be used while raftd looks for constant defaults")
+    raise ProbeRefused("a replicated object cannot be used while raftd tries factories and hooks")
 
 
 def lacking(what: str) -> NoReturn:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from raftd.objects.format import carried, classes, schemas
-from raftd.objects.format.features import applying, lacking
+from raftd.objects.format.features import applying, converting, lacking
 from raftd.objects.format.notes import NAMES, VERSION
 
 
@@ -125,7 +125,7 @@ def fill(container: Callable[[Any], Any], items: Any) -> Any:
     """Make a stored set or dict, whose placeholders need no class to stay apart."""
     outer, applying.fills_container = applying.fills_container, True
     try:
-        return container(items)
+        return converting(container, items)
     finally:
         applying.fills_container = outer
 

@@ -72,7 +72,7 @@ def is_built_in(kind: type[Stateful]) -> bool:
 def in_call(instance: Stateful) -> Any:
     """Return the working copy of a program's object that a method has reached; else None."""
     transaction = applying.transaction
-    if transaction is None or transaction.state.reader == get_ident():
+    if transaction is None or applying.converts or transaction.state.reader == get_ident():
         return None
     return transaction.stand_in(instance) if applying.features.follows_references else None
 
