@@ -128,7 +128,7 @@ def test_nothing_passes_by_the_log(share):
 )
 def test_the_generator_finds_the_faults_of_release_0_3_0(only, fault):
     start = f"import sys, runpy; sys.path.append({str(ROOT)!r})"
-    start += "; runpy.run_module('tests.objects.changes', run_name='__main__')"
+    start += "; runpy.run_module('tests.objects.changes', run_name='__main__', alter_sys=True)"
     options = ["--only", only, "--first", "1", "--seeds", "10"]
     command = [build(FOURTH).program("python"), "-P", "-c", start, *options]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
