@@ -8,6 +8,7 @@ too.
 """
 
 import logging
+import sys
 import threading
 from collections.abc import Callable
 from dataclasses import replace
@@ -182,6 +183,8 @@ class Watch:
         state = self._state
         with state.trace_lock:
             self._see(key)
+            if key not in state.read_aids and key not in state.untraced:
+                state.read_aids[key] = Aids(is_held=_is_held(instance, key[1]))
             self._save_aliases(key)
             if self._hides(key):
                 if found := self._hidden.get(key, state.untraced[key]):
@@ -295,6 +298,14 @@ def run_watched(state: State, read: Callable[[], Any]) -> Any:
             if not [visit for visit in visits if visit.withdraw_outdated()]:
                 raise
         return read()
+
+
+def _is_held(instance: Stateful, name: str) -> bool:
+    """Return whether anything but an object's own attribute refers to its value."""
+    attribute = {name: object()}
+    copies = dict(attributes_of(instance)), dict(attribute)
+    own, alone = (sys.getrefcount(each.get(name)) for each in copies)
+    return own > alone  # Also for a value of the class: many refer to None.
 
 
 def _of_class(instance: Stateful, name: str) -> Any:

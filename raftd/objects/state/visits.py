@@ -73,9 +73,14 @@ class Saved:
 
 
 class Aids:
-    """What the reads of one attribute keep for the later ones."""
+    """What the reads of one attribute keep for the later ones.
 
-    def __init__(self) -> None:
+    Args:
+        is_held: The program can change the value without fetching the attribute.
+    """
+
+    def __init__(self, *, is_held: bool = False) -> None:
+        self.is_held = is_held
         self.stand_ins: dict[Path, _StandIn] = {}
         self.whole: Saved | None = None  # Comparing is faster than copying.
         self.for_aliases: Saved | None = None  # Of a large value, for reads through other names.
@@ -130,6 +135,7 @@ class Visit:
         self.value = value
         self.aids = aids
         self._can_reload = can_reload
+        self._has_compared = False
         self._saved: dict[Path, tuple[Any, Saved]] = {}  # A part, and a copy from before its use.
         self._lent: dict[Path, _StandIn] = {}
 
@@ -151,6 +157,11 @@ class Visit:
         found = self.aids.stand_ins.get(path)
         if found is None or found._part is not part or not found._is_current():
             found = self.aids.stand_ins[path] = _STAND_INS[type(part)]._of(part, path)
+        elif self.aids.is_held and type(part) is set:
+            # Functions such as ``set`` read the stand-in's own items, and a set has no last one.
+            self._has_compared = True
+            if not set.__eq__(part, found):
+                found._fill()
         found._visit, self._lent[path] = self, found
         return found
 
@@ -173,8 +184,8 @@ class Visit:
 
     @property
     def is_costly(self) -> bool:
-        """Whether the read pays for a large instance, however little of it it has used."""
-        return any(before.is_costly for _, before in self._saved.values())
+        """Whether the read pays for a large part, however little of it it has used."""
+        return self._has_compared or any(before.is_costly for _, before in self._saved.values())
 
     def withdraw_outdated(self) -> bool:
         """Lend the value itself from now on if it has changed under a stand-in; return whether."""
