@@ -28,5 +28,6 @@ def test_nothing_is_relayed_to_a_restarted_leader_that_has_not_connected():
         wait_for("the new link", is_linked)
         with follower.client(3.0) as client, pytest.raises(AdminError) as refused:
             client.call(transfer_leader(follower.id))
-        assert refused.value.code == Code.MEMBER_UNREACHABLE
+        # After some seconds the link counts as silent, and the last attempt may come that late.
+        assert refused.value.code in (Code.MEMBER_UNREACHABLE, Code.NO_QUORUM)
         assert refused.value.outcome is Outcome.NOT_APPLIED
