@@ -22,7 +22,17 @@ from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.tables import DICT, LIST, OBJECT
 from raftd.objects.state import aliases, caches, private, publish
 from raftd.objects.state.attributes import Attributes
-from raftd.objects.state.base import Place, Scope, Stateful, attributes_of, dict_of, in_call, layout
+from raftd.objects.state.base import (
+    BUILT_IN,
+    PLAIN_OBJECT,
+    Place,
+    Scope,
+    Stateful,
+    attributes_of,
+    dict_of,
+    in_call,
+    layout,
+)
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.visits import (
     LARGE_ITEMS,
@@ -183,8 +193,10 @@ class Watch:
         state = self._state
         with state.trace_lock:
             self._see(key)
-            if key not in state.read_aids and key not in state.untraced:
-                state.read_aids[key] = Aids(is_held=_is_held(instance, key[1]))
+            if key not in state.untraced:
+                aids = state.read_aids.get(key) or state.read_aids.setdefault(key, Aids())
+                if aids.is_held is None:
+                    aids.is_held = _is_held(instance, key[1])
             self._save_aliases(key)
             if self._hides(key):
                 if found := self._hidden.get(key, state.untraced[key]):
@@ -419,11 +431,16 @@ def _attributes(instance: Stateful, state: State, path: str) -> dict[str, Any]:
 
 
 def around(hook: Callable[[Any, str], Any]) -> Callable[[Any, str], Any]:
-    """Keep placeholders from the methods of a class that has a ``__getattribute__`` of its own."""
+    """Guard the methods and callbacks of a class that has a ``__getattribute__`` of its own."""
 
     @wraps(hook)
     def get(instance: Stateful, name: str) -> Any:
-        scope, value = _own(instance, "_raftd"), hook(instance, name)
+        scope = _own(instance, "_raftd")
+        if applying.version and type(scope) is Place and not name.startswith(("__", "_raftd")):
+            row, copy = scope.state.row(join(scope.path, name)), _working_copy(instance)
+            if copy is not None and (name in copy._raftd.assigned or (row and row[:1] != b"@")):
+                return get_attribute(instance, name)  # It runs the hook on the working copy.
+        value = hook(instance, name)
         return _readable(scope, name, value) if type(scope) is Scope and scope.unreadable else value
 
     return get
@@ -445,11 +462,9 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         return False
     state, path = place
     is_stored = state.row(join(path, name)) is not None
-    if applying.version and (copy := _working_copy(instance)) is not None:
-        if is_stored or name[0] != "_":
-            if value and isinstance(value[0], Stateful) and in_call(value[0]) is not None:
-                value = (in_call(value[0]),)  # It moves a nested object.
-            setattr(copy, name, *value) if value else delattr(copy, name)
+    if applying.version and _working_copy(instance) is not None:
+        # The program's own ``__setattr__`` has run by now, or was bypassed on purpose.
+        if _assign_in_call(BUILT_IN[PLAIN_OBJECT], instance, name, *value):
             return True
         _note_use_by_callback(instance, state, (path, name), *value)
     if name[0] != "_" or state.initial is None:
@@ -464,6 +479,32 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         state.untraced.pop((path, name), None)  # The program means it.
         state.read_aids.pop((path, name), None)
     return False
+
+
+def around_assignment(kind: Any, hook: str) -> Callable[..., None]:
+    """Let a class's own ``__setattr__`` or ``__delattr__`` run on the working copy alone."""
+    own = vars(kind).get(hook)
+
+    @wraps(getattr(kind, hook))
+    def assign(instance: Stateful, /, *args: Any, **kwargs: Any) -> None:
+        if kwargs or not (applying.version and _assign_in_call(type(instance), instance, *args)):
+            original = own.__get__(instance) if own else getattr(super(kind, instance), hook)
+            original(*args, **kwargs)
+
+    return assign
+
+
+def _assign_in_call(kind: Any, instance: Stateful, name: str, *value: Any) -> bool:
+    """Pass a callback's change of state to the working copy, as ``kind`` does; return whether."""
+    place = _own(instance, "_raftd")
+    if type(place) is not Place or (copy := _working_copy(instance)) is None:
+        return False
+    if name[0] == "_" and place.state.row(join(place.path, name)) is None:
+        return False
+    if value and isinstance(value[0], Stateful) and in_call(value[0]) is not None:
+        value = (in_call(value[0]),)  # It moves a nested object.
+    (kind.__setattr__ if value else kind.__delattr__)(copy, name, *value)
+    return True
 
 
 def _working_copy(instance: Stateful) -> Any:

@@ -10,6 +10,7 @@ from collections.abc import Container
 from itertools import starmap
 from typing import Any
 
+from raftd.objects.format import placeholders
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import decode, is_tagged
 from raftd.objects.format.features import applying, using_schemas
@@ -191,8 +192,23 @@ def replace(
         update.prune("")
         update.bind("", state.objects[""])
         update.run()
+        _retry_unreadable(state)
         state.history.reset(revision)
     state.wake()
+
+
+def _retry_unreadable(state: State) -> None:
+    """Decode attributes again, since their hooks may have needed one that was not assigned yet."""
+    with using_schemas(state.schemas):
+        keys = {
+            (path, name)
+            for path, instance in state.objects.items()
+            for name, value in attributes_of(instance).items()
+            if is_tagged(state.tables[path].rows.get(name, b""))
+            if placeholders.find(value) is not None
+        }
+    reset(state, keys)
+    state.handed_out |= keys  # It may belong to an object that is loaded later.
 
 
 def _complete(

@@ -8,6 +8,7 @@ so it is kept for later reads.
 
 import copy
 import operator
+import weakref
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, ItemsView, Iterator, ValuesView
 from contextlib import suppress
@@ -75,12 +76,12 @@ class Saved:
 class Aids:
     """What the reads of one attribute keep for the later ones.
 
-    Args:
-        is_held: The program can change the value without fetching the attribute.
+    Attributes:
+        is_held: The program can change the value without fetching the attribute; None: unknown.
     """
 
-    def __init__(self, *, is_held: bool = False) -> None:
-        self.is_held = is_held
+    def __init__(self) -> None:
+        self.is_held: bool | None = None
         self.stand_ins: dict[Path, _StandIn] = {}
         self.whole: Saved | None = None  # Comparing is faster than copying.
         self.for_aliases: Saved | None = None  # Of a large value, for reads through other names.
@@ -135,7 +136,7 @@ class Visit:
         self.value = value
         self.aids = aids
         self._can_reload = can_reload
-        self._has_compared = False
+        self._has_compared = self._is_withdrawn = False
         self._saved: dict[Path, tuple[Any, Saved]] = {}  # A part, and a copy from before its use.
         self._lent: dict[Path, _StandIn] = {}
 
@@ -143,13 +144,13 @@ class Visit:
         """Return a part of the value, or its stand-in."""
         if not can_change(part):
             return part
-        if (found := self._lent.get(path)) is not None:
-            found._take_back()
+        if path in self._lent:
+            self._lent[path]._take_back()
         if len(path) == 1 and len(self._saved) > max(LARGE_ITEMS, len(self.value) // _SCAN_SHARE):
             self.save((), self.value)
         if self._is_saved(path):
-            return part
-        if found is not None:
+            return self._in_use(path, part)
+        if (found := self._lent.get(path)) is not None:
             return found
         if not is_large(part):
             self.save(path, part)
@@ -164,6 +165,14 @@ class Visit:
                 found._fill()
         found._visit, self._lent[path] = self, found
         return found
+
+    def _in_use(self, path: Path, part: Any) -> Any:
+        """Return a saved part, or the stand-in that the read still holds and must keep current."""
+        if self._is_withdrawn or path not in self._lent or self._lent[path]._part is not part:
+            return part
+        self.aids.stand_ins.pop(path, None)
+        reference = weakref.ref(self._lent.pop(path))
+        return part if (held := reference()) is None else self._lent.setdefault(path, held)
 
     def _is_saved(self, path: Path) -> bool:
         saved = self._saved
@@ -192,6 +201,7 @@ class Visit:
         if all(each._is_current() for each in self._lent.values()):
             return False
         self.save((), self.value)
+        self._is_withdrawn = True
         return True
 
     def end(self) -> list[Path]:
@@ -408,6 +418,9 @@ class _StandIn(ItemView):
         return copy.copy(self._whole())
 
     __copy__ = copy
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Any:
+        return copy.deepcopy(self._whole(), memo)
 
     def __reduce_ex__(self, protocol: Any) -> Any:
         return self._whole().__reduce_ex__(protocol)

@@ -15,6 +15,7 @@ from functools import partial
 from itertools import islice
 
 from tests.objects.changes import (
+    attribute_hooks,
     caches,
     callbacks,
     factories,
@@ -54,6 +55,7 @@ def _trials(options):
     if not options.no_matrix:
         for name, function, arguments in (
             *reach.trials(),
+            *attribute_hooks.trials(),
             *caches.trials(),
             *factories.trials(),
             *hidden_defaults.trials(),

@@ -57,6 +57,8 @@ def look_up(user, lookup, place, registry):
             first.start(Program(release), saved)
         except Refused as error:
             raise Wrong(error) from None
+        if {type(each).__name__ for each in first.root.held["all"]} != {"Currency"}:
+            raise Wrong("a read gets a placeholder after a restart")
         if cluster.call(first, "retire", "EUR") != ["EUR"] or cluster.running() != cluster.nodes:
             raise Wrong("a member cannot read the currency")
 

@@ -3,6 +3,7 @@
 The oracle: it gets what Python gives for plain containers, and leaves no trace in the items.
 """
 
+import heapq
 import operator
 from collections import Counter, OrderedDict, defaultdict, deque
 from functools import partial
@@ -20,6 +21,8 @@ class Root(raftd.Replicated):
     def __init__(self): self._left, self._right = make({!r}), make({!r})
     @raftd.readonly
     def read(self, function): return function(self._left, self._right)
+    @raftd.readonly
+    def fetch(self, function): return function(lambda: self._left)
 """
 
 _DICTS = {"dict": dict, "OrderedDict": OrderedDict, "defaultdict": partial(defaultdict, list)}
@@ -43,6 +46,7 @@ _STATEMENTS = {
     " c ^= {i, -i}; c.difference_update([i]); c.symmetric_difference_update([i])",
 }
 LOOPS = [pair for k, v in _STATEMENTS.items() for pair in product(k.split(), v.split("; "))]
+MIXED = [*LOOPS, ("list", "heapq.heappush(c, i)"), ("list", "heapq.heappop(c)")]
 
 
 def make(kind, size=501):
@@ -72,9 +76,34 @@ def combine(*kinds):
             raise Wrong(f"{name} of {kinds} {sizes} gives {found:.60} instead of {expected:.60}")
 
 
+def _state(kind):
+    return Node(Program(_SOURCE.format(kind, kind)), CLUSTER_VERSION).machine.state
+
+
 def _read(kind, function):
-    state = Node(Program(_SOURCE.format(kind, kind)), CLUSTER_VERSION).machine.state
-    return runner.run_read(state, "read", [lambda left, _: function(left)], {})
+    return runner.run_read(_state(kind), "read", [lambda left, _: function(left)], {})
+
+
+def _contents(container):
+    base = getattr(container, "_base", type(container))
+    items = base.items(container) if isinstance(container, dict) else base.__iter__(container)
+    return container, set(items) if isinstance(container, set) else list(items)
+
+
+def mix(kind, statement):
+    """Change the container through a variable and through its attribute in turn."""
+
+    def change(fetch):
+        held = fetch()
+        for number in range(1, 5):
+            exec(statement, {"c": held if number % 2 else fetch(), "i": number, "heapq": heapq})
+        return _contents(held)[1], fetch().copy()
+
+    state, plain = _state(kind), make(kind)
+    if runner.run_read(state, "fetch", [change], {}) != change(lambda: plain):
+        raise Wrong(f"{statement} through two names leaves other items in a large {kind}")
+    if runner.run_read(state, "fetch", [lambda fetch: fetch()], {}) != make(kind):
+        raise Wrong(f"{statement} through two names leaves a trace in a large {kind}")
 
 
 def repeat(kind, statement):
@@ -83,9 +112,7 @@ def repeat(kind, statement):
     def change(container):
         for number in range(1, 5):
             exec(statement, {"c": container, "i": number})
-        base = getattr(container, "_base", type(container))
-        items = base.items(container) if isinstance(container, dict) else base.__iter__(container)
-        return container, set(items) if kind == "set" else list(items)
+        return _contents(container)
 
     def check(container):
         with patch.object(type(container), "_fill", side_effect=Wrong("it is copied again")):
@@ -107,5 +134,7 @@ def trials():
         yield f"a read combines a {' and a '.join(kinds)}.", combine, kinds
     for kind, statement in LOOPS if CLUSTER_VERSION >= 4 else ():
         yield f"a read repeats {statement} on a {kind}.", repeat, (kind, statement)
+    for kind, statement in MIXED:
+        yield f"a read mixes two names in {statement} on a {kind}.", mix, (kind, statement)
     for kind in STORABLE:
         yield f"a read sends a {kind}.", send, (kind,)
