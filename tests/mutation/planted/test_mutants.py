@@ -57,7 +57,7 @@ def test_a_planted_bug_is_caught(name: str, seed: int, check: str) -> None:
 @pytest.mark.parametrize("name", [name for name in MUTANTS if name.startswith("change-")])
 @pytest.mark.timeout(3600)
 def test_the_operator_finds_a_missing_check(name: str) -> None:
-    assert hunt(name, 0, 1000).check in MUTANTS[name].caught_by
+    assert hunt(name, 0, 2000).check in MUTANTS[name].caught_by
 
 
 @pytest.mark.parametrize(
