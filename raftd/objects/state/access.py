@@ -484,6 +484,8 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
 def around_assignment(kind: Any, hook: str) -> Callable[..., None]:
     """Let a class's own ``__setattr__`` or ``__delattr__`` run on the working copy alone."""
     own = vars(kind).get(hook)
+    if own and getattr(own, "_raftd_wrapper", None) is own:
+        own = own._raftd_own  # A decorator has made the class anew, with the former one's hook.
 
     @wraps(getattr(kind, hook))
     def assign(instance: Stateful, /, *args: Any, **kwargs: Any) -> None:
@@ -491,6 +493,7 @@ def around_assignment(kind: Any, hook: str) -> Callable[..., None]:
             original = own.__get__(instance) if own else getattr(super(kind, instance), hook)
             original(*args, **kwargs)
 
+    vars(assign).update(_raftd_wrapper=assign, _raftd_own=own)
     return assign
 
 
