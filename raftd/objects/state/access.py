@@ -28,6 +28,7 @@ from raftd.objects.state.base import (
     Place,
     Scope,
     Stateful,
+    assign,
     attributes_of,
     dict_of,
     in_call,
@@ -43,6 +44,7 @@ from raftd.objects.state.visits import (
     are_equal,
     can_change,
     is_large,
+    unwrapped,
 )
 
 _Fetch = Callable[[Stateful, str], Any]
@@ -118,8 +120,11 @@ class Watch:
         state = self._state
         for trace in () if self._is_fresh else self._traces:
             trace.after_read()
-        for key in self._used:
+        for key, instance in self._used.items():
             state.traces.pop(key, None)
+            for value in private.present(instance, key[1]) if key in state.untraced else ():
+                if (plain := unwrapped(value)) is not value:  # As after ``self._seen |= more``.
+                    assign(instance, key[1], plain)
         changed, hidden_visits = set(), {}
         for key, visit in self._visits.items():
             if visit.is_costly and key in self._used:
@@ -170,7 +175,7 @@ class Watch:
         if hidden and any(caches.is_filled(state, key) for key in visible):
             others = caches.whole(state, hidden) - self._seen
             left: dict[Attribute, Any] = {
-                key: self._hidden.get(key, Saved(state.untraced[key]).copy)
+                key: Saved(self._hidden.get(key, state.untraced[key])).copy
                 for key in hidden - state.from_setters
             }
             publish.reset(state, others, left)
@@ -233,7 +238,8 @@ class Watch:
     def get_stored(self, key: Attribute, value: Any) -> Any:
         """Return a stored attribute, so that it is decoded again only if it may have changed."""
         visit = self._visits.get(key)
-        if visit.value is value if visit else self._is_fresh and is_large(value):
+        may_lend = self._is_fresh and key not in self._state.handed_out  # It may have grown since.
+        if visit.value is value if visit else may_lend and is_large(value):
             return self.visit(key, value, can_reload=True)
         self._state.handed_out.add(key)
         return value
@@ -485,7 +491,7 @@ def around_assignment(kind: Any, hook: str) -> Callable[..., None]:
     """Let a class's own ``__setattr__`` or ``__delattr__`` run on the working copy alone."""
     own = vars(kind).get(hook)
     if own and getattr(own, "_raftd_wrapper", None) is own:
-        own = own._raftd_own  # A decorator has made the class anew, with the former one's hook.
+        own = vars(own)["_raftd_own"]  # A decorator has made the class anew, with this wrapper.
 
     @wraps(getattr(kind, hook))
     def assign(instance: Stateful, /, *args: Any, **kwargs: Any) -> None:

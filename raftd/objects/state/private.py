@@ -190,6 +190,15 @@ def mutable_parts(value: Any) -> dict[int, Any]:
     return {k: part for k, part, kind in kinds if is_data(kind) and kind not in (tuple, frozenset)}
 
 
+def repeated_parts(value: Any) -> list[Any]:
+    """Return the parts of a value that it holds in several places."""
+    parts = reachable(value, _inner_values)
+    counts = Counter(
+        id(each) for part in ([value], *parts.values()) for each in _inner_values(part)
+    )
+    return [part for key, part in parts.items() if counts[key] > 1]
+
+
 def reachable(first: Any, following: Callable[[Any], Iterable[Any]]) -> dict[int, Any]:
     """Return a value and all that it leads to, by their ids."""
     found: dict[int, Any] = {}
@@ -492,13 +501,21 @@ def _without_carried_defaults(state: Any, form: classes.Record, schema: Schema) 
 
 
 class _Saver(_Copier):
-    def __init__(self, instead: Mapping[int, Any]) -> None:
+    def __init__(
+        self, earlier: Mapping[int, tuple[Any, Any]], undone: Callable[[Any], Any]
+    ) -> None:
         super().__init__("", lambda instance: instance, False)
         self.has_objects = self._is_in_declared = False
-        self._instead = instead
+        self._earlier, self._undone = earlier, undone
 
     def copy(self, value: Any) -> Any:
-        return super().copy(self._instead.get(id(value), value))
+        if type(value) in _PLAIN:
+            return value
+        if found := self._earlier.get(id(value)) or self._done.get(id(value)):
+            return found[1]
+        if (former := self._undone(value)) is value:
+            return super().copy(value)
+        return self._note(value, super().copy(former))
 
     def _key(self, key: Any) -> Any:
         return key  # A read must still find it, and its hash may be its identity.
@@ -519,14 +536,19 @@ class _Saver(_Copier):
             self._is_in_declared = outer
 
 
-def save(value: Any, instead: Mapping[int, Any] | None = None) -> tuple[Any, bool]:
-    """Return a copy of the containers and declared classes, and whether it has any instances.
+def save(
+    value: Any, copies: dict[int, tuple[Any, Any]], undone: Callable[[Any], Any]
+) -> tuple[Any, bool]:
+    """Return a copy of the containers and declared classes, and whether it has copied an instance.
 
     Args:
-        instead: Values to copy in the place of some parts, by the ids of those.
+        copies: By id, the parts that have a copy already, with that copy; it gets the new ones.
+        undone: Returns the value to copy in the place of a part.
     """
-    saver = _Saver(instead or {})
-    return saver.copy(value), saver.has_objects
+    saver = _Saver(copies, undone)
+    result = saver.copy(value)
+    copies.update(saver._done)
+    return result, saver.has_objects
 
 
 def copy_containers(value: Any, *, declared: bool = False) -> Any:

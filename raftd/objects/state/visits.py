@@ -16,7 +16,7 @@ from itertools import tee
 from typing import Any, Final
 
 from raftd.objects.format.codec import ItemView
-from raftd.objects.state.private import Fingerprint, is_watched, mutable_parts, save
+from raftd.objects.state.private import Fingerprint, is_watched, mutable_parts, repeated_parts, save
 
 LARGE_ITEMS: Final = 500
 """A container with more items than this, those of the containers in it included, has a stand-in."""
@@ -47,17 +47,42 @@ Path = tuple[Any, ...]
 """The keys and indexes that lead from an attribute's value to a part of it."""
 
 
+class _Past:
+    """The parts of a value before a read; by id, since several keys may lead to one."""
+
+    def __init__(self) -> None:
+        self.copies: dict[int, tuple[Any, Any]] = {}
+        self.items: dict[int, tuple[Any, dict[Any, Any]]] = {}  # A container, and replaced items.
+        self.has_objects = False
+
+    def save(self, value: Any) -> Any:
+        """Return a copy of a part as it was."""
+        done: dict[int, Any] = {}  # It may contain itself.
+
+        def undone(part: Any) -> Any:
+            if id(part) in self.items and id(part) not in done:
+                done[id(part)] = former = part.copy()
+                for key, item in reversed(self.items[id(part)][1].copy().items()):
+                    _set_item(type(part), former, key, item)
+            return done.get(id(part), part)
+
+        made, has_objects = save(value, self.copies, undone)
+        self.has_objects |= has_objects
+        return made
+
+
 class Saved:
     """A copy of a value, which tells whether the value has changed since."""
 
     __slots__ = ("_fingerprint", "copy", "is_costly")
     copy: Any
 
-    def __init__(self, value: Any, instead: dict[int, Any] | None = None) -> None:
+    def __init__(self, value: Any, past: _Past | None = None) -> None:
         self.copy, self._fingerprint, self.is_costly = _ABSENT, None, False
         if value is not _ABSENT:
             try:
-                self.copy, has_objects = save(value, instead)
+                past = past or _Past()
+                self.copy, has_objects = past.save(value), past.has_objects
                 # An instance need not equal its copy, so it is compared with its own past.
                 self._fingerprint = _fingerprint(value) if has_objects else None
                 self.is_costly = has_objects and _has_large_object(value)
@@ -82,6 +107,7 @@ class Aids:
 
     def __init__(self) -> None:
         self.is_held: bool | None = None
+        self.has_shared_parts: bool | None = None
         self.stand_ins: dict[Path, _StandIn] = {}
         self.whole: Saved | None = None  # Comparing is faster than copying.
         self.for_aliases: Saved | None = None  # Of a large value, for reads through other names.
@@ -138,19 +164,20 @@ class Visit:
         self._can_reload = can_reload
         self._has_compared = self._is_withdrawn = False
         self._saved: dict[Path, tuple[Any, Saved]] = {}  # A part, and a copy from before its use.
-        self._lent: dict[Path, _StandIn] = {}
+        self._past = _Past()
+        self._lent: dict[int, _StandIn] = {}  # By the id of their container.
 
     def lend(self, path: Path, part: Any) -> Any:
         """Return a part of the value, or its stand-in."""
         if not can_change(part):
             return part
-        if path in self._lent:
-            self._lent[path]._take_back()
+        if id(part) in self._lent:
+            self._lent[id(part)]._take_back()
         if len(path) == 1 and len(self._saved) > max(LARGE_ITEMS, len(self.value) // _SCAN_SHARE):
             self.save((), self.value)
         if self._is_saved(path):
-            return self._in_use(path, part)
-        if (found := self._lent.get(path)) is not None:
+            return self.in_use(part)
+        if (found := self._lent.get(id(part))) is not None:
             return found
         if not is_large(part):
             self.save(path, part)
@@ -163,16 +190,34 @@ class Visit:
             self._has_compared = True
             if not set.__eq__(part, found):
                 found._fill()
-        found._visit, self._lent[path] = self, found
+        found._visit, found._has_inner, self._lent[id(part)] = self, False, found
+        if type(part) is list and not self._can_reload:
+            for first in part[:1]:  # ``heappop`` hands it out unseen.
+                if can_change(first) and not is_large(first):
+                    self.save((*path, 0), first)
         return found
 
-    def _in_use(self, path: Path, part: Any) -> Any:
-        """Return a saved part, or the stand-in that the read still holds and must keep current."""
-        if self._is_withdrawn or path not in self._lent or self._lent[path]._part is not part:
+    def in_use(self, part: Any) -> Any:
+        """Return a saved part, or the stand-in that the read still needs and must keep current."""
+        if self._is_withdrawn or (key := id(part)) not in self._lent:
             return part
-        self.aids.stand_ins.pop(path, None)
-        reference = weakref.ref(self._lent.pop(path))
-        return part if (held := reference()) is None else self._lent.setdefault(path, held)
+        self._lent[key]._take_back()
+        if self._lent[key]._has_inner:
+            return self._lent[key]
+        self.aids.stand_ins.pop(self._lent[key]._path, None)
+        reference = weakref.ref(self._lent.pop(key))
+        return part if (held := reference()) is None else self._lent.setdefault(key, held)
+
+    def take_back(self) -> None:
+        """Pass on what built-in functions have done to any of the stand-ins."""
+        for stand_in in list(self._lent.values()):
+            stand_in._take_back()
+
+    def save_item(self, path: Path, container: Any) -> None:
+        """Keep the item of a large container that is about to be replaced."""
+        item = _part_at(container, path[-1:])
+        self._past.items.setdefault(id(container), (container, {}))[1].setdefault(path[-1], item)
+        self.save(path, item)
 
     def _is_saved(self, path: Path) -> bool:
         saved = self._saved
@@ -183,12 +228,12 @@ class Visit:
         if self._is_saved(path):
             return
         if path:
-            self._saved[path] = part, Saved(part)
+            self._saved[path] = part, Saved(part, self._past)
         elif self._can_reload:
             self._saved[()] = part, Saved(_ABSENT)
         else:
             if (whole := self.aids.whole) is None or not whole.matches(part):
-                whole = self.aids.whole = Saved(part)
+                whole = self.aids.whole = Saved(part, self._past)
             self._saved[()] = part, whole
 
     @property
@@ -206,10 +251,9 @@ class Visit:
 
     def end(self) -> list[Path]:
         """Return the parts that the read may have changed."""
+        self.take_back()
         for stand_in in self._lent.values():
-            stand_in._take_back()
-        for path, stand_in in self._lent.items():
-            stand_in._visit = None
+            path, stand_in._visit = stand_in._path, None
             if self._is_saved(path):  # The read may have changed the container directly since.
                 self.aids.stand_ins.pop(path, None)
         return [
@@ -220,28 +264,32 @@ class Visit:
 
     def undo(self) -> Any:
         """Return the value as it was, for which the changed one is used up."""
-        value = self.value
-        for path, (_, before) in reversed(self._saved.items()):
-            value = _put(value, path, before.copy)
-            if not path:
-                self.aids.whole = None
-            elif (stand_in := self.aids.stand_ins.get(path[:-1])) is not None:
-                stand_in._hold(path[-1], before.copy)
-        return value
+        aids = self.aids
+        if () in self._saved:
+            return self.former()
+        is_intact = all(before.matches(part) for part, before in self._saved.values())
+        if not is_intact and aids.has_shared_parts is not False:
+            value = self.former()
+            if aids.has_shared_parts is None:
+                aids.has_shared_parts = not all(map(_is_constant, repeated_parts(value)))
+            return value
+        for path, (part, before) in reversed(self._saved.items()):
+            parent, item = _part_at(self.value, path[:-1]), part if is_intact else before.copy
+            _set_item(type(parent), parent, path[-1], item)
+            if (stand_in := self._lent.get(id(parent))) is not None:
+                stand_in._hold(path[-1], item)
+        return self.value
 
     def former(self) -> Any:
         """Return a copy of the value as it was, even while another thread runs the read."""
-        value: Any = None
-        if () not in self._saved:
-            # By identity too, because another key may lead to a part that was changed.
-            instead = {id(part): was.copy for part, was in reversed(self._saved.copy().values())}
-            value = Saved(self.value, instead).copy
-        saved = self._saved.copy()  # Each part that has changed by now was saved before.
-        if () in saved:
-            value, self.aids.whole = saved[()][1].copy, None
-        for path, (_, before) in reversed(saved.items()):
-            value = _put(value, path, before.copy) if path else value
-        return value
+        while () not in self._saved:
+            progress, past = (len(self._saved), len(self._past.items)), copy.copy(self._past)
+            past.copies = past.copies.copy()
+            value = Saved(self.value, past).copy
+            if progress == (len(self._saved), len(self._past.items)):  # It saves before it changes.
+                return value
+        self.aids.whole = None
+        return self._saved[()][1].copy
 
 
 def can_change(value: Any) -> bool:
@@ -313,14 +361,6 @@ def _part_at(value: Any, path: Path) -> Any:
     return value
 
 
-def _put(value: Any, path: Path, part: Any) -> Any:
-    if not path:
-        return part
-    parent = _part_at(value, path[:-1])
-    _set_item(type(parent), parent, path[-1], part)
-    return value
-
-
 def _set_item(kind: Any, container: Any, key: Any, item: Any) -> None:
     """Set, add or remove an item, by the methods of a built-in class."""
     if kind is set:
@@ -342,6 +382,7 @@ class _StandIn(ItemView):
     _part: Any
     _path: Path
     _visit: Visit | None = None
+    _has_inner = False  # It has lent a stand-in, which a route past it would leave outdated.
 
     def __new__(cls, /, *args: Any, **kwargs: Any) -> Any:
         """Make an ordinary container, for ``type(value)(items)`` as in ``dataclasses.asdict``."""
@@ -383,6 +424,7 @@ class _StandIn(ItemView):
         _set_item(self._base, self, key, item)
 
     def _write(self, key: Any, item: Any) -> None:
+        item = unwrapped(item)
         self._save(key)
         _set_item(self._kind, self._part, key, item)
         self._hold(key, item)
@@ -390,22 +432,33 @@ class _StandIn(ItemView):
     def _save(self, key: Any) -> None:
         self._take_back()
         if self._visit is not None:
-            self._visit.save((*self._path, key), _part_at(self._part, (key,)))
+            self._visit.save_item((*self._path, key), self._part)
 
     def _take_back(self) -> None:
         """Pass on what a built-in function has done to the items that the stand-in holds."""
 
     def _lend(self, key: Any, item: Any) -> Any:
-        return item if self._visit is None else self._visit.lend((*self._path, key), item)
+        lent = item if self._visit is None else self._visit.lend((*self._path, key), item)
+        if lent is not item:
+            self._has_inner = True
+        return lent
 
     def _each(self, pairs: Any) -> Iterator[tuple[Any, Any]]:
         for key, item in pairs:
             visit = self._visit
-            yield key, item if visit is None or () in visit._saved else self._lend(key, item)
+            is_plain = visit is None or (() in visit._saved and not self._has_inner)
+            yield key, item if is_plain else self._lend(key, item)
+
+    def _current(self) -> Any:
+        """Return the container, for an operation that changes nothing and hands out no item."""
+        self._take_back()
+        if self._has_inner and self._visit is not None:
+            self._visit.take_back()
+        return self._part
 
     def _whole(self) -> Any:
         """Return the container, for an operation that may use or change all of it."""
-        self._take_back()
+        self._current()
         if self._visit is not None:
             self._visit.save(self._path, self._part)
         return self._part
@@ -424,6 +477,11 @@ class _StandIn(ItemView):
 
     def __reduce_ex__(self, protocol: Any) -> Any:
         return self._whole().__reduce_ex__(protocol)
+
+
+def unwrapped(value: Any) -> Any:
+    """Return the container of a stand-in, or any other value itself."""
+    return value._whole() if issubclass(type(value), _StandIn) else value
 
 
 class _Dict(_StandIn):
@@ -484,13 +542,16 @@ class _Items(ItemsView[Any, Any]):
     _mapping: Any
 
     def __iter__(self) -> Any:
-        return self._mapping._each(self._mapping._part.items())
+        return self._mapping._each(iter(self._mapping._part.items()))
 
     def __reversed__(self) -> Any:
         return self._mapping._each(reversed(self._mapping._part.items()))
 
     def __contains__(self, pair: object) -> bool:
         return pair in self._mapping._part.items()
+
+    def __repr__(self) -> str:
+        return repr(self._mapping._current().items())
 
 
 class _Values(ValuesView[Any]):
@@ -501,6 +562,9 @@ class _Values(ValuesView[Any]):
 
     def __reversed__(self) -> Iterator[Any]:
         return (item for _, item in reversed(_Items(self._mapping)))
+
+    def __repr__(self) -> str:
+        return repr(self._mapping._current().values())
 
 
 class _Sequence(_StandIn):
@@ -568,18 +632,22 @@ class _Set(_StandIn):
 def _passing_on(name: str) -> Callable[..., Any]:
     def harmless(self: _StandIn, /, *args: Any, **kwargs: Any) -> Any:
         self._take_back()
+        if name not in ("__len__", "__contains__", "keys"):
+            self._current()
+            args = tuple(a._current() if issubclass(type(a), _StandIn) else a for a in args)
         return getattr(self._part, name)(*args, **kwargs)
 
     def other(self: _StandIn, /, *args: Any, **kwargs: Any) -> Any:
         whole = self._whole()
         try:
-            return getattr(whole, name)(*[whole if a is self else a for a in args], **kwargs)
+            result = getattr(whole, name)(*map(unwrapped, args), **kwargs)
+            return self if result is whole else result
         finally:
             self._fill()
 
     def repeated(self: _StandIn, /, *args: Any, **kwargs: Any) -> Any:
         whole = self._whole()
-        given = [whole if each is self else each for each in args]
+        given = list(map(unwrapped, args))
         again = given.copy()
         for at, each in enumerate(given):
             if isinstance(each, Iterator) and (takes_items or type(args[0]) is slice):
@@ -588,7 +656,9 @@ def _passing_on(name: str) -> Callable[..., Any]:
             result = getattr(whole, name)(*given, **kwargs)
             with suppress(LookupError, ValueError):  # The container was changed directly, too.
                 self._repeat(name, again, kwargs, result)
-            return result
+            if result is whole:  # After ``+=``, all names must still lead to one object.
+                return self
+            return result if self._visit is None else self._visit.in_use(result)
         finally:
             if not self._is_current():
                 self._fill()

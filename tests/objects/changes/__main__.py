@@ -28,6 +28,7 @@ from tests.objects.changes import (
     operators,
     pydantic_defaults,
     reach,
+    reads,
     subclasses,
     unnamed_bits,
 )
@@ -74,7 +75,7 @@ def _trials(options):
     for seed in range(options.first, options.first + options.seeds) if named else ():
         name, case, place = random.Random(seed).choice(named)
         yield name, seed, _run, (case, place, seed)
-    for module in (missing, callbacks, histories) if CLUSTER_VERSION >= 4 else ():
+    for module in (missing, callbacks, histories, reads) if CLUSTER_VERSION >= 4 else ():
         if all(text in module.NAME for text in options.only):
             for seed in range(options.first, options.first + max(options.seeds, 1)):
                 yield module.NAME, seed, module.run, (seed,)
