@@ -247,7 +247,9 @@ class _Admission:
         for path, table in (self._state.initial or {}).items():
             new = [each for each in table.rows if join(path, each) not in known]
             for attribute in new if path in known and path in self._state.prototypes else ():
-                for _, row, items in own_shape(self._state, path, attribute):
+                with using_schemas({}):  # Like defaults: items would get fields that it lacks.
+                    shape = list(own_shape(self._state, path, attribute))
+                for _, row, items in shape:
                     yield join(path, attribute), items or ("null" if row[0] == "@" else row)
 
     def _hidden_extra(self, name: str, key: str) -> str:
