@@ -357,6 +357,25 @@ def probe_slowly(run, node_id):
     return probed
 
 
+def test_a_request_is_checked_again_if_a_promotion_overtakes_it(cluster):
+    run = cluster()
+    checker, leader = run.world.checker, run.world.nodes[1]
+    run.kill(4)
+    done(run, 1, kind=Change.ADD, id=4, addr="host4", no_wait=True)
+    assert run.wait(5000.0, lambda: checker.conf.marked and leader.planned.request is None)
+    assert not run.wait(1000.0, lambda: 4 in checker.conf.voters)
+    run.world.probe_seconds = 3.0
+    learner = Change(kind=Change.ADD_LEARNER, id=5, addr="host5")
+    learner.expect_config = leader.raft.prs.config_index
+    answer = ask(run.world, 1, 30.0, member_change=learner)
+    assert not run.wait(100.0, answer.has_come)
+    run.mend(4)
+    assert run.wait(2800.0, lambda: 4 in checker.conf.voters)
+    assert run.wait(30_000.0, answer.has_come)
+    assert 5 not in checker.conf.members()
+    assert answer.error.code == Code.PRECONDITION
+
+
 def hand_over(run, former, successor):
     assert run.request(former, 10.0, transfer_leader={"id": successor}).error is None
 

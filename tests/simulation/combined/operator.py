@@ -116,7 +116,19 @@ class Operator(Mechanism):
             address = leader.where_all_are()[node_id]
             self._send(leader.id, Change(kind=Change.ADD, id=node_id, addr=address))
             run.wait(3000.0, lambda: self._conf().marked and not self.is_in_force())
-            self.later(run.between((0.0, 1500.0)), partial(run.mend, node_id))
+            pause = run.between((0.0, 1500.0))
+            self.later(pause, partial(run.mend, node_id))
+            if pause < 400.0 and leader in self.running():
+                self._race_the_promotion(leader, node_id)
+
+    def _race_the_promotion(self, leader, node_id):
+        """Send a command for the present configuration, alone: rivals would queue before it."""
+        voters = {*self._conf().voters, node_id, *self._newcomers(1)}
+        command = self._change_to(Change.CHANGE, voters)
+        command.expect_config = self.world.checker.conf_points[-1]
+        self.world.probe_seconds = max(_PROBE_SECONDS)
+        self._send(leader.id, command)
+        self.run.wait(3000.0, lambda: not self._unanswered)
 
     def before_storm(self):
         run, leader = self.run, self.world.leader()
