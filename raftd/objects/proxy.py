@@ -11,6 +11,7 @@ from raftd.objects.format.calls import ObjectCall, join
 from raftd.objects.format.codec import is_storable
 from raftd.objects.format.features import applying
 from raftd.objects.format.tables import DELETED, DICT
+from raftd.objects.state.access import get_attribute
 from raftd.objects.state.base import BUILT_IN, Place, Stateful, attributes_of, layout
 from raftd.objects.state.link import ObjectRoute
 from raftd.objects.state.private import belongs_to_process
@@ -22,6 +23,8 @@ from raftwire.errors import AdminError
 _CLASSES: Final[dict[type[Stateful], type[Stateful]]] = {}
 _ANY_NAME: Final = "*"
 _ANY_CACHE: Final = "__dict__"
+_GUARDED_HOOKS: Final = ("__getattribute__", "__setattr__", "__delattr__")
+"""The methods of the program that `access` wraps."""
 
 _own = object.__getattribute__
 
@@ -62,9 +65,14 @@ def _assigned_by(kind: type) -> Iterator[str]:
     codes: list[CodeType] = []
     for base in kind.__mro__:
         for name, value in vars(base).items() if base.__module__[:6] != "raftd." else ():
+            if value is get_attribute:  # Every class has it, but it is not the program's code.
+                continue
             function = inspect.unwrap(value) if hasattr(value, "_raftd_spec") else value
             if inspect.isfunction(function) and name not in ("__init__", "__post_init__"):
                 codes.append(function.__code__)
+                own = getattr(function, "__wrapped__", None)
+                if name in _GUARDED_HOOKS and inspect.isfunction(own):
+                    codes.append(own.__code__)
     while codes:
         code = codes.pop()
         codes += [constant for constant in code.co_consts if isinstance(constant, CodeType)]
