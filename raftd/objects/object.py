@@ -133,9 +133,6 @@ def _guard(kind: type) -> None:
     hooks = (vars(base).get("__getattribute__") for base in kind.__mro__[:-1])
     own = (access.around(hook) for hook in hooks if hook not in (None, access.get_attribute))
     type.__setattr__(kind, "__getattribute__", next(own, access.get_attribute))
-    for name in ("__setattr__", "__delattr__"):
-        if getattr(kind, name) is not getattr(Replicated, name):
-            type.__setattr__(kind, name, access.around_assignment(kind, name))
     for value in (value for base in kind.__mro__ for value in vars(base).values()):
         is_standard = getattr(type(value), "__get__", None) is cached_property.__get__
         lock = vars(value).get("lock") if is_standard else None

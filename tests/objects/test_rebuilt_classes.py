@@ -1,6 +1,6 @@
 """A decorator that makes a class anew, as for slots, keeps the hooks that the class inherits."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import pytest
 
@@ -29,3 +29,21 @@ def test_each_inherited_hook_runs_once(member, slots):
             return self.number
 
     assert (Base(1).number, member(lambda: Root(1), 4).call("run")) == (2, 6)
+
+
+@pytest.mark.parametrize("slots", [False, True])
+def test_a_decorator_finds_no_hook_that_the_class_has_only_inherited(member, slots):
+    @dataclass(frozen=True, slots=slots)
+    class Base(raftd.Replicated):
+        names: list = field(default_factory=list)
+
+    member(Base, 4)
+
+    @dataclass(frozen=True, slots=slots)
+    class Root(Base):
+        @raftd.replicated
+        def run(self):
+            self.names.append("a")
+            return self.names
+
+    assert member(Root, 4).call("run") == ["a"]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.objects.changes import reads
+from tests.objects.changes import equal_values, reads
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -44,3 +44,19 @@ def test_plain_reads_do_not_get_the_value_that_is_kept_for_calls():
         ("call", ["out = self._table"]),
     ]
     reads.check("self._table = {0}", steps)
+
+
+@pytest.mark.parametrize(("change", "place"), equal_values.CASES)
+def test_a_change_to_an_equal_value(change, place):
+    equal_values.compare(change, place)
+
+
+def test_a_scan_of_many_private_instances_warns_of_its_cost(caplog):
+    setup = (
+        "import dataclasses, raftd; Row = raftd.storable(dataclasses.make_dataclass('Row', 'n'));"
+        " self._scanned = [*map(Row, range(9))]"
+    )
+    reads.check(setup, [("plain", ["out = self._scanned[3].n"])])
+    assert "local=" not in caplog.text
+    reads.check(setup, [("plain", ["out = sum(row.n for row in self._scanned)"])])
+    assert "_scanned compares a large object" in caplog.text

@@ -9,6 +9,7 @@ from raftd.objects.format.calls import ObjectCall, failure, join, outcome, parse
 from raftd.objects.format.features import applying
 from raftd.objects.format.tables import Table
 from raftd.objects.state.absorb import absorb
+from raftd.objects.state.access import guard_assignments
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
 from raftd.objects.state.captured import forget_unused, note_replaced
 from raftd.objects.state.link import ObjectRoute, Pause
@@ -50,6 +51,8 @@ def capture(state: State) -> None:
                 if owner is not None:
                     note_replaced(state, join(path, name), attributes_of(owner).get(name))
             commit(transaction, transaction.changed_drafts(), announce=False)
+            for instance in state.objects.values():
+                guard_assignments(type(instance))
             if transaction.written:
                 transaction.release()
                 forget_unused(state)

@@ -34,6 +34,7 @@ from raftd.objects.state.base import (
     in_call,
     layout,
 )
+from raftd.objects.state.equality import are_equal
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.visits import (
     LARGE_ITEMS,
@@ -41,7 +42,6 @@ from raftd.objects.state.visits import (
     Saved,
     Trace,
     Visit,
-    are_equal,
     can_change,
     is_large,
     unwrapped,
@@ -487,11 +487,20 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
     return False
 
 
-def around_assignment(kind: Any, hook: str) -> Callable[..., None]:
-    """Let a class's own ``__setattr__`` or ``__delattr__`` run on the working copy alone."""
+def guard_assignments(kind: type) -> None:
+    """Let a class's own ``__setattr__`` and ``__delattr__`` run on the working copy alone.
+
+    The class must be finished: a decorator may add these hooks, or refuse a class that has them.
+    """
+    for name in ("__setattr__", "__delattr__"):
+        hook = getattr(kind, name)
+        known = getattr(BUILT_IN[PLAIN_OBJECT], name), getattr(hook, "_raftd_wrapper", None)
+        if hook not in known and hasattr(hook, "__get__"):
+            type.__setattr__(kind, name, _around_assignment(kind, name))
+
+
+def _around_assignment(kind: Any, hook: str) -> Callable[..., None]:
     own = vars(kind).get(hook)
-    if own and getattr(own, "_raftd_wrapper", None) is own:
-        own = vars(own)["_raftd_own"]  # A decorator has made the class anew, with this wrapper.
 
     @wraps(getattr(kind, hook))
     def assign(instance: Stateful, /, *args: Any, **kwargs: Any) -> None:
@@ -499,7 +508,7 @@ def around_assignment(kind: Any, hook: str) -> Callable[..., None]:
             original = own.__get__(instance) if own else getattr(super(kind, instance), hook)
             original(*args, **kwargs)
 
-    vars(assign).update(_raftd_wrapper=assign, _raftd_own=own)
+    vars(assign)["_raftd_wrapper"] = assign
     return assign
 
 

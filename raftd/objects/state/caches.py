@@ -10,9 +10,9 @@ from raftd.objects.format.calls import join
 from raftd.objects.format.codec import decode
 from raftd.objects.format.features import using_schemas
 from raftd.objects.state.base import dict_of, layout
+from raftd.objects.state.equality import are_equal
 from raftd.objects.state.private import belongs_to_process, present
 from raftd.objects.state.state import Attribute, State
-from raftd.objects.state.visits import are_equal
 
 
 class WatchedAttributes(dict[str, Any]):

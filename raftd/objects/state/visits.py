@@ -7,7 +7,6 @@ so it is kept for later reads.
 """
 
 import copy
-import operator
 import weakref
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, ItemsView, Iterator, ValuesView
@@ -16,7 +15,8 @@ from itertools import tee
 from typing import Any, Final
 
 from raftd.objects.format.codec import ItemView
-from raftd.objects.state.private import Fingerprint, is_watched, mutable_parts, repeated_parts, save
+from raftd.objects.state.equality import are_equal, fingerprint
+from raftd.objects.state.private import is_watched, mutable_parts, repeated_parts, save
 
 LARGE_ITEMS: Final = 500
 """A container with more items than this, those of the containers in it included, has a stand-in."""
@@ -84,7 +84,7 @@ class Saved:
                 past = past or _Past()
                 self.copy, has_objects = past.save(value), past.has_objects
                 # An instance need not equal its copy, so it is compared with its own past.
-                self._fingerprint = _fingerprint(value) if has_objects else None
+                self._fingerprint = fingerprint(value) if has_objects else None
                 self.is_costly = has_objects and _has_large_object(value)
             except Exception:  # It is too deep, or a thread changes it; the read must not fail.
                 self.copy = value
@@ -93,7 +93,7 @@ class Saved:
         if self._fingerprint is None:
             return are_equal(self.copy, value)
         try:
-            return bool(self._fingerprint == _fingerprint(value))
+            return bool(self._fingerprint == fingerprint(value))
         except Exception:
             return False
 
@@ -179,7 +179,7 @@ class Visit:
             return self.in_use(part)
         if (found := self._lent.get(id(part))) is not None:
             return found
-        if not is_large(part):
+        if not is_large(part) or getattr(part, "__dict__", None):  # A stand-in has only items.
             self.save(path, part)
             return part
         found = self.aids.stand_ins.get(path)
@@ -309,45 +309,10 @@ def is_large(value: Any) -> bool:
 
 
 def _has_large_object(value: Any) -> bool:
-    parts = () if is_large(value) else mutable_parts(value).values()
-    return sum(len(part) if type(part) in _STAND_INS else 1 for part in parts) > LARGE_ITEMS
-
-
-def are_equal(one: Any, other: Any) -> bool:
-    """Compare a value with a copy. Unlike ``==``, order, types and all fields count."""
-    try:
-        try:
-            return _are_equal(one, other)
-        except RecursionError:  # It contains itself.
-            return bool(_fingerprint(one) == _fingerprint(other))
-    except Exception:  # Such as the comparison of two arrays.
-        return False
-
-
-def _are_equal(one: Any, other: Any) -> bool:
-    if one is other:
+    if is_large(value):
         return True
-    kind = type(one)
-    if kind is not type(other):
-        return False
-    if kind is list or kind is tuple or kind is deque:
-        return _have_equal_items(one, other)
-    if isinstance(one, dict):
-        return _have_equal_items(one, other) and _have_equal_items(one.values(), other.values())
-    if can_change(one) and kind is not set:
-        return bool(_fingerprint(one) == _fingerprint(other))
-    return bool(one == other)
-
-
-def _fingerprint(value: Any) -> Any:
-    return Fingerprint(value, lambda _: True).parts
-
-
-def _have_equal_items(one: Collection[Any], other: Collection[Any]) -> bool:
-    # A copy shares the items that cannot change, so the first comparison often decides.
-    return len(one) == len(other) and (
-        all(map(operator.is_, one, other)) or all(map(_are_equal, one, other))
-    )
+    parts = mutable_parts(value).values()
+    return sum(len(part) if type(part) in _STAND_INS else 1 for part in parts) > LARGE_ITEMS
 
 
 def _part_at(value: Any, path: Path) -> Any:
@@ -667,6 +632,13 @@ def _passing_on(name: str) -> Callable[..., Any]:
     return harmless if name in _HARMLESS else repeated if name in _REPEATED else other
 
 
+def _property(name: str) -> property:
+    return property(
+        lambda self: getattr(self._part, name),
+        lambda self, value: setattr(self._whole(), name, value),
+    )
+
+
 def _stand_in_for(kind: Any, own: Any) -> Any:
     names = {name for base in kind.__mro__[:-1] for name in vars(base)}
     names -= {*_NOT_PASSED_ON, *(name for base in own.__mro__[:-1] for name in vars(base))}
@@ -674,8 +646,8 @@ def _stand_in_for(kind: Any, own: Any) -> Any:
     for name in names:
         if callable(getattr(kind, name)):
             namespace[name] = _passing_on(name)
-        elif name[0] != "_":  # Such as ``maxlen``.
-            namespace[name] = property(lambda self, name=name: getattr(self._part, name))  # type: ignore[misc]
+        elif name[0] != "_":  # Such as ``default_factory``.
+            namespace[name] = _property(name)
     return type(kind.__name__, (own, kind), namespace)
 
 

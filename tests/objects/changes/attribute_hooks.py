@@ -27,6 +27,8 @@ class Root({bases[1]}):
     def run(self, statement, in_closure):
         exec(statement, dict(self=self._original() if in_closure else self))
         return [getattr(self, name, None) for name in ("log", "number", "new")]
+for name in () if issubclass(Root, Audited) else ("__setattr__", "__delattr__"):
+    setattr(Root, name, vars(Audited)[name])
 """
 _BASES = {"mixin": ("", "Audited, raftd.Replicated"), "base": ("raftd.Replicated", "Audited")}
 _ENDINGS = {
@@ -36,6 +38,8 @@ _ENDINGS = {
 }
 _STATEMENTS = ("self.number += 1; self.number += 1", "self.log.append(1)", "self.new = 1")
 CASES = list(product(_BASES, _ENDINGS, (False, True)))
+_BASES["decorator"] = ("", "raftd.Replicated")  # It adds the hooks to the finished class.
+CASES += [("decorator", "object", False), ("decorator", "vars", False)]
 
 
 def compare(bases, ending, has_getter):

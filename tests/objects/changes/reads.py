@@ -54,7 +54,7 @@ _ON_SEQUENCES = (
 )
 _STATEMENTS = {
     dict: _ON_DICTS,
-    defaultdict: _ON_DICTS,
+    defaultdict: _ON_DICTS + "; X.default_factory = None; out = X.default_factory",
     OrderedDict: _ON_DICTS + "; X.move_to_end(K); V = X.popitem(last=False)[1]",
     Counter: _ON_DICTS + "; X.update([N]); X.subtract(Y); X += Y; V = X - Y; V = X.most_common(2)",
     list: _ON_SEQUENCES + "; V = X[K:]; X[:K] = [I]; X.sort(key=repr); V = [I] + X; V = X.pop(0);"
