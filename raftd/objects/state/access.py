@@ -187,7 +187,7 @@ class Watch:
         for (holder, alias), value in aliases.group_of(self._state, key).items():
             aids = holder.read_aids.setdefault(alias, Aids())
             saved = aids.for_aliases
-            if saved is None or not (is_large(value) or saved.matches(value)):
+            if saved is None or not (is_large(value) or saved.matches(value, often=True)):
                 saved = aids.for_aliases = Saved(value)
             group[holder, alias] = saved
             if holder is self._state:

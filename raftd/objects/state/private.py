@@ -186,16 +186,14 @@ def is_watched(kind: Any) -> bool:
 
 def mutable_parts(value: Any) -> dict[int, Any]:
     """Return the parts of a value that can be changed in place, by their ids; outer ones first."""
-    kinds: Any = ((key, part, type(part)) for key, part in reachable(value, _inner_values).items())
+    kinds: Any = ((key, part, type(part)) for key, part in reachable(value, inner_values).items())
     return {k: part for k, part, kind in kinds if is_data(kind) and kind not in (tuple, frozenset)}
 
 
 def repeated_parts(value: Any) -> list[Any]:
     """Return the parts of a value that it holds in several places."""
-    parts = reachable(value, _inner_values)
-    counts = Counter(
-        id(each) for part in ([value], *parts.values()) for each in _inner_values(part)
-    )
+    parts = reachable(value, inner_values)
+    counts = Counter(id(each) for part in ([value], *parts.values()) for each in inner_values(part))
     return [part for key, part in parts.items() if counts[key] > 1]
 
 
@@ -223,7 +221,8 @@ def slots_of(kind: type) -> list[Any]:
     ]
 
 
-def _inner_values(value: Any) -> Iterator[Any]:
+def inner_values(value: Any) -> Iterator[Any]:
+    """Yield the keys, items, slots and ``__dict__`` of a value, without running its code."""
     kind: Any = type(value)
     if not is_data(kind):
         return

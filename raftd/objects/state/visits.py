@@ -15,6 +15,7 @@ from itertools import tee
 from typing import Any, Final
 
 from raftd.objects.format.codec import ItemView
+from raftd.objects.state.census import Census
 from raftd.objects.state.equality import are_equal, fingerprint
 from raftd.objects.state.private import is_watched, mutable_parts, repeated_parts, save
 
@@ -24,6 +25,12 @@ LARGE_ITEMS: Final = 500
 _ABSENT: Final = object()
 _SCAN_SHARE: Final = 64
 """Once a read has saved one in this many items, it is faster to compare the whole container."""
+
+_INNER_SCAN_SHARE: Final = 8
+"""The same for the items of inner containers, which are often scanned one container at a time."""
+
+_CENSUS_SHARE: Final = 2048
+"""The same for the references in a value that has a `Census`."""
 
 _HARMLESS: Final = frozenset(
     "__contains__ __len__ __eq__ __ne__ __lt__ __le__ __gt__ __ge__ __repr__"  # noqa: SIM905
@@ -74,11 +81,12 @@ class _Past:
 class Saved:
     """A copy of a value, which tells whether the value has changed since."""
 
-    __slots__ = ("_fingerprint", "copy", "is_costly")
+    __slots__ = ("_fingerprint", "census", "copy", "is_costly")
     copy: Any
 
     def __init__(self, value: Any, past: _Past | None = None) -> None:
         self.copy, self._fingerprint, self.is_costly = _ABSENT, None, False
+        self.census: Census | None = None
         if value is not _ABSENT:
             try:
                 past = past or _Past()
@@ -89,13 +97,21 @@ class Saved:
             except Exception:  # It is too deep, or a thread changes it; the read must not fail.
                 self.copy = value
 
-    def matches(self, value: Any) -> bool:
-        if self._fingerprint is None:
-            return are_equal(self.copy, value)
+    def matches(self, value: Any, *, often: bool = False) -> bool:
+        """Return whether a value is as it was; ``often`` makes the next comparisons faster."""
         try:
-            return bool(self._fingerprint == fingerprint(value))
+            if (census := self.census) is not None and census.is_current(value):
+                return True
+            if often and (census is None or census.is_usable):  # First, in case of another thread.
+                census = Census(value, with_objects=self._fingerprint is not None)
+            if self._fingerprint is None:
+                is_same = are_equal(self.copy, value)
+            else:
+                is_same = self._fingerprint == fingerprint(value)
         except Exception:
             return False
+        self.census = census if is_same else None
+        return is_same
 
 
 class Aids:
@@ -164,7 +180,7 @@ class Visit:
         self._can_reload = can_reload
         self._has_compared = self._is_withdrawn = False
         self._saved: dict[Path, tuple[Any, Saved]] = {}  # A part, and a copy from before its use.
-        self._past = _Past()
+        self._past, self._measured_at = _Past(), LARGE_ITEMS
         self._lent: dict[int, _StandIn] = {}  # By the id of their container.
 
     def lend(self, path: Path, part: Any) -> Any:
@@ -173,7 +189,7 @@ class Visit:
             return part
         if id(part) in self._lent:
             self._lent[id(part)]._take_back()
-        if len(path) == 1 and len(self._saved) > max(LARGE_ITEMS, len(self.value) // _SCAN_SHARE):
+        if path and () not in self._saved and self._is_scan(path):
             self.save((), self.value)
         if self._is_saved(path):
             return self.in_use(part)
@@ -196,6 +212,18 @@ class Visit:
                 if can_change(first) and not is_large(first):
                     self.save((*path, 0), first)
         return found
+
+    def _is_scan(self, path: Path) -> bool:
+        """Return whether comparing the whole value is faster than saving further parts."""
+        count, census = len(self._saved), self.aids.whole and self.aids.whole.census
+        if census and census.is_usable:
+            return count > census.size // _CENSUS_SHARE
+        if len(path) == 1:
+            return count > max(LARGE_ITEMS, len(self.value) // _SCAN_SHARE)
+        if count <= self._measured_at:
+            return False
+        self._measured_at = 2 * count
+        return not is_large(self.value, count * _INNER_SCAN_SHARE)
 
     def in_use(self, part: Any) -> Any:
         """Return a saved part, or the stand-in that the read still needs and must keep current."""
@@ -232,7 +260,7 @@ class Visit:
         elif self._can_reload:
             self._saved[()] = part, Saved(_ABSENT)
         else:
-            if (whole := self.aids.whole) is None or not whole.matches(part):
+            if (whole := self.aids.whole) is None or not whole.matches(part, often=True):
                 whole = self.aids.whole = Saved(part, self._past)
             self._saved[()] = part, whole
 
@@ -296,8 +324,8 @@ def can_change(value: Any) -> bool:
     return is_watched(type(value))
 
 
-def is_large(value: Any) -> bool:
-    left, waiting = LARGE_ITEMS, [value] if type(value) in _STAND_INS else []
+def is_large(value: Any, limit: int = 0) -> bool:
+    left, waiting = limit or LARGE_ITEMS, [value] if type(value) in _STAND_INS else []
     while waiting:
         container = waiting.pop()
         left -= len(container)

@@ -34,8 +34,9 @@ def compare(change, place):
     (value, statement, shown), (setup, route) = _CHANGES[change], _PLACES[place]
     look = f"out = {shown}".replace("X", route)
     lines = [_IMPORTS, statement.replace("X", route), look]
-    for way in ("plain", "linearizable"):
-        steps = [(way, [*lines]), ("linearizable", [*lines]), ("linearizable", [look])]
+    for way, scans in product(("plain", "linearizable"), (0, 2)):
+        steps = [(way, [f"a = copy.copy({setup.split()[0]})"]) for _ in range(scans)]
+        steps += [(way, [*lines]), ("linearizable", [*lines]), ("linearizable", [look])]
         reads.check(f"{_IMPORTS}; {setup.format(value)}", [*steps, ("call", [look])])
 
 

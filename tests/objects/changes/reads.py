@@ -213,5 +213,7 @@ def run(seed):
     for way in chance.choices(["plain", "linearizable", "call"], [4, 4, 1], k=4):
         model = left if way == "plain" else _model(setup)
         lines = [*everything] if way == "call" else _statements(chance, model, attribute, is_shared)
+        if way != "call" and chance.random() < 0.3:  # After these, a read compares in another way.
+            steps += [(way, [f"a = {attribute}.copy()"]) for _ in range(2)]
         steps.append((way, lines))
     check(setup, [*steps, ("linearizable", [*everything]), ("call", everything)])
