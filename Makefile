@@ -21,7 +21,7 @@ define HELP
 make setup     create .venv from requirements.lock, with this project in it
 make demo      set up, then run three nodes and show a membership change on them
 make quick     format, lint, types, the unit tests and one walk through a real cluster (2 min)
-make test      all checks that a change must pass (12 min)
+make test      all checks that a change must pass (10 min)
 make coverage  run the library's tests with coverage; less than 95 % fails
 make lint      format, lint and types only
 make format    format the code
@@ -173,7 +173,7 @@ $(eval $(call long,sizing,tests.bench.sizing,measure the CPU$(comma) memory$(com
 $(eval $(call long,volume,tests.bench.volume,send much data through a cluster and check that memory and disk stay small))
 $(eval $(call long,sim,tests.simulation,search seeds of the simulator for violations: SEEDS=n))
 $(eval $(call long,objects,tests.objects,compare members and plain Python on generated replicated classes: SEEDS=2000 (7 min),$$(SEEDS:%=--seeds %)))
-$(eval $(call long,class-changes,tests.objects.changes,change every kind of declared class in every place: SEEDS=2000 (1 h),$$(SEEDS:%=--seeds %)))
+$(eval $(call long,class-changes,tests.objects.changes,change every kind of declared class in every place: SEEDS=2000 (30 min),$$(SEEDS:%=--seeds %)))
 $(eval $(call long,torture,tests.torture,kill$(comma) pause and partition real daemons and check their guarantees,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,soak,tests.soak,run a mixed load and check that memory$(comma) descriptors and disk level off: MINUTES=60,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,matrix,tests.daemon.membership.matrix,kill each role at each step of a membership change (10 min)))
@@ -190,7 +190,7 @@ $(eval $(call long,fuzz,tests.fuzz,feed the decoders and the core with damaged b
 .PHONY: long
 long: setup
 	@$(BIN)/python -m pytest -q -m long --timeout 1800 $(ARGS)
-HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too slow for make test (40 min)
+HELP += $(NEWLINE)$(shell printf '%-14s' 'make long') run the tests that are too slow for make test (2 h)
 
 .PHONY: upgrade
 upgrade: setup
