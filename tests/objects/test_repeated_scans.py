@@ -74,7 +74,8 @@ def test_a_change_after_many_scans_has_no_trace(member, monkeypatch, kind, size)
 @pytest.mark.parametrize("kind", [Plain, Slotted, Model])
 def test_a_repeated_scan_runs_few_functions_for_each_item(member, kind, size):
     raftd.storable(kind)
-    root = member(lambda: Catalog([kind(value=[n]) for n in range(size)]), 4).root
+    values = [pydantic.HttpUrl("http://a.example"), *([n] for n in range(size))]
+    root = member(lambda: Catalog([kind(value=each) for each in values]), 4).root
     for _ in range(2):
         root.scan()
     events = collections.Counter()

@@ -14,11 +14,14 @@ from types import BuiltinFunctionType
 from typing import Any, Final
 
 from raftd.objects.format.codec import ItemView
+from raftd.objects.state.equality import fingerprint
 from raftd.objects.state.private import inner_values, is_data, is_watched, reachable
 
 _CONTAINERS: Final[tuple[Any, ...]] = (dict, OrderedDict, list, set, deque)
 _KNOWN: Final = {*_CONTAINERS, defaultdict, tuple, frozenset, str, bytes, int, float, object}
 _HEAP_TYPE: Final = 1 << 9
+_OPAQUE_COST: Final = 500
+"""A part with state in C takes about as long to check as this many references."""
 
 
 @lru_cache(1024)
@@ -32,13 +35,10 @@ def _has_only_references(kind: type) -> bool:
 
 
 class Census:
-    """The references in a value at one moment.
+    """The references in a value at one moment, and the contents of its parts with state in C.
 
     Args:
         with_objects: Look into objects of undeclared classes too.
-
-    Attributes:
-        is_usable: The references are all that can change.
     """
 
     def __init__(self, value: Any, *, with_objects: bool) -> None:
@@ -52,7 +52,10 @@ class Census:
         for part in reachable(value, following).values():
             by_kind[type(part)].append(part)
         kinds = list(filter(counts, by_kind))
-        self.is_usable = all(map(_has_only_references, kinds))
+        self._opaque = [
+            part for kind in kinds if not _has_only_references(kind) for part in by_kind[kind]
+        ]
+        self._contents = fingerprint(self._opaque)
         self._value = value
         self._containers = [
             (base, by_kind[kind])
@@ -67,7 +70,7 @@ class Census:
 
     @property
     def size(self) -> int:
-        return len(self._references)
+        return len(self._references) + _OPAQUE_COST * len(self._opaque)
 
     def _count(self) -> tuple[list[int], list[Any]]:
         lengths: list[int] = []
@@ -80,7 +83,9 @@ class Census:
         return [*lengths, len(references)], references
 
     def is_current(self, value: Any) -> bool:
-        if value is not self._value or not self.is_usable:
+        if value is not self._value or (
+            self._opaque and fingerprint(self._opaque) != self._contents
+        ):
             return False
         lengths, references = self._count()
         return lengths == self._lengths and all(map(operator.is_, references, self._references))

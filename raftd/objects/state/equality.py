@@ -41,7 +41,12 @@ def _are_equal(one: Any, other: Any) -> bool:
         return _have_equal_items(one, other) and _have_equal_items(one.values(), other.values())
     if kind is float or kind in standard_types.BY_TYPE:  # Such as one instant in two zones.
         return repr(one) == repr(other)
-    if is_watched(kind) and kind is not set:
+    if kind is set or kind is frozenset:
+        return bool(one == other) and (
+            {*map(type, one), *map(type, other)} <= {str, int, bytes}
+            or _have_equal_items(one, [*map(dict(zip(other, other, strict=True)).get, one)])
+        )
+    if is_watched(kind):
         return bool(fingerprint(one) == fingerprint(other))
     return bool(one == other)
 

@@ -102,7 +102,7 @@ class Saved:
         try:
             if (census := self.census) is not None and census.is_current(value):
                 return True
-            if often and (census is None or census.is_usable):  # First, in case of another thread.
+            if often:  # First, in case of another thread.
                 census = Census(value, with_objects=self._fingerprint is not None)
             if self._fingerprint is None:
                 is_same = are_equal(self.copy, value)
@@ -216,7 +216,7 @@ class Visit:
     def _is_scan(self, path: Path) -> bool:
         """Return whether comparing the whole value is faster than saving further parts."""
         count, census = len(self._saved), self.aids.whole and self.aids.whole.census
-        if census and census.is_usable:
+        if census:
             return count > census.size // _CENSUS_SHARE
         if len(path) == 1:
             return count > max(LARGE_ITEMS, len(self.value) // _SCAN_SHARE)

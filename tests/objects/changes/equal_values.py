@@ -12,6 +12,8 @@ _TAGGED = "(lambda d: setattr(d, 'tag', 0) or d)(OrderedDict.fromkeys(range(6)))
 _STORABLE = {
     "decimal": ("Decimal(5)", "X = round(X, 2)", "X"),
     "zone": ("datetime(2020, 1, 1, tzinfo=UTC)", "X = X.astimezone(timezone.max)", "X"),
+    "set": ("{Decimal(5)}", "X = {round(each, 2) for each in X}", "repr([*X])"),
+    "frozenset": ("frozenset({(1,)})", "X = frozenset({(1.0,)})", "repr([*X])"),
     "zero": ("0.0", "X = -X", "X"),
     "factory": ("defaultdict(int)", "X.default_factory = None", "X.default_factory"),
     "large factory": ("defaultdict(int, enumerate('abcdef'))", "X.default_factory = str", "X[9]"),
