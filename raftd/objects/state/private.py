@@ -17,7 +17,7 @@ import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from types import (
     GetSetDescriptorType,
     MemberDescriptorType,
@@ -429,8 +429,13 @@ class Fingerprint:
         self._identities = identities
         self._schemas = schemas or {}
         self._seen: dict[int, tuple[int, Any]] = {}  # By id: a number, and the value itself.
-        self.parts = self._of(value)
-        del self._seen, self._is_own
+        self._caches: list[tuple[int, dict[str, Any]]] = []  # With the number of their owner.
+        self.parts = self._of(value), self._of(self._caches) if self._caches else None
+        del self._seen, self._is_own, self._caches
+
+    def for_call(self) -> Any:
+        """Return the parts that decide whether a call stores the value."""
+        return self.parts[0] if applying.features.ignores_caches else self.parts
 
     def differs_from(self, initial: "Fingerprint | None") -> bool:
         """Return whether the value must be stored, in an object that would get ``initial``.
@@ -440,7 +445,7 @@ class Fingerprint:
         """
         if not self._has_data and (self.has_shared or (initial and initial.has_shared)):
             return False
-        return initial is None or bool(self.parts != initial.parts)
+        return initial is None or bool(self.for_call() != initial.for_call())
 
     def _of(self, value: Any) -> Any:
         kind: Any = type(value)
@@ -466,6 +471,8 @@ class Fingerprint:
         if is_replicated:
             return kind, self._of(_contents(value))
         parts = None if issubclass(kind, Iterator) else parts_of(value)
+        if parts and (names := _cached_properties(kind)):
+            parts[2] = self._without_caches(parts[2], names)
         if parts and isinstance(form := classes.BY_TYPE.get(kind), classes.Record):
             # A carried field counts unless it has its default, as on the members that have it.
             kept = carried_by(value)
@@ -478,12 +485,32 @@ class Fingerprint:
             del self.shared[first]
         return found
 
+    def _without_caches(self, state: Any, names: frozenset[str]) -> Any:
+        """Set aside the caches that `parts_of` leaves: beside slots, and in a pydantic model."""
+
+        def rest(own: dict[str, Any]) -> dict[str, Any] | None:
+            if cached := {key: item for key, item in own.items() if key in names}:
+                self._caches.append((len(self._seen), cached))
+            return {key: item for key, item in own.items() if key not in names} or None
+
+        if type(state) is tuple and len(state) == 2 and type(state[0]) is dict:
+            return rest(state[0]), state[1]
+        if type(state) is dict and type(state.get("__dict__")) is dict:
+            return state | {"__dict__": rest(state["__dict__"])}
+        return state
+
     def _shared(self, value: Any) -> Any:
         if isinstance(value, type):  # The arguments of most objects name their class.
             return type, value
         self.has_shared = True
         self.shared.append(id(value))
         return "shared", id(value) if self._identities else 0
+
+
+@lru_cache(1024)
+def _cached_properties(kind: type) -> frozenset[str]:
+    members = {name: each for base in kind.__mro__[::-1] for name, each in vars(base).items()}
+    return frozenset(k for k, each in members.items() if issubclass(type(each), cached_property))
 
 
 def _without_carried_defaults(state: Any, form: classes.Record, schema: Schema) -> Any:

@@ -183,7 +183,7 @@ class ObjectTransaction:
 
     def fingerprint(self, value: Any) -> Any:
         """Return the form in which a lent attribute is compared before and after the call."""
-        return private.Fingerprint(value, self.is_own, schemas=applying.schemas).parts
+        return private.Fingerprint(value, self.is_own, schemas=applying.schemas).for_call()
 
     def share(self, where: str, value: Any) -> None:
         """Note that the method gets an object of the process itself, rather than a copy."""
