@@ -17,6 +17,7 @@ import sys
 import threading
 import time
 from contextlib import AsyncExitStack, contextmanager, suppress
+from datetime import UTC, datetime
 from importlib import import_module
 from pathlib import Path
 
@@ -144,7 +145,23 @@ async def main(kind, names, *words):
         calling.cancel()
 
 
+class JsonLines(logging.Formatter):
+    """Writes events as the daemon does: recoveries are timed by its starts and links."""
+
+    def format(self, record):
+        moment = datetime.fromtimestamp(record.created, UTC)
+        line = {"timestamp": f"{moment:%Y-%m-%dT%H:%M:%S.%fZ}", "level": record.levelname.lower()}
+        match record.args:
+            case (str(event), dict(values)) if not record.exc_info:
+                line |= {"event": event, **values}
+            case _:
+                line["event"] = super().format(record)
+        return json.dumps(line, default=repr)
+
+
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).parent))
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    handler = logging.StreamHandler()
+    handler.setFormatter(JsonLines())
+    logging.basicConfig(level=logging.INFO, handlers=[handler])
     asyncio.run(main(*sys.argv[1:]))

@@ -46,7 +46,6 @@ class Program(TorturedNode):
 
 class EmbeddedScene(Scene):
     where = "embedded"
-    true_clocks = False  # Their logs do not have the daemon's events.
     program = Program
     modules = ("bank", "shop")
 

@@ -70,3 +70,4 @@ def test_objects_are_the_same_everywhere_through_faults(seed, kinds):
     print(*tally.lines(), sep="\n")
     assert tally.faults.total() > 0, "no fault provably happened"
     assert min(tally.object_calls[how] for how in ("returned", "raised", "read")) > 10
+    assert all(recovery.own is not None for recovery in tally.recoveries)
