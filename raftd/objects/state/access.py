@@ -145,7 +145,9 @@ class Watch:
             if (before := state.untraced.get(key)) is None:
                 continue
             after = private.present(instance, key[1])
-            if are_equal(before, after) or _serves_process(before, after):
+            if (is_same := are_equal(before, after)) or _serves_process(before, after):
+                if not is_same:
+                    _warn_of_trace(_where(state, *key))
                 state.untraced.pop(key, None)
                 changed.discard(key)
             elif self._setter:
@@ -570,6 +572,16 @@ def _warn_of_read(where: str) -> None:
     _log.warning(
         "%s has changed during a read-only method, so calls and linearizable reads may get its"
         " former value; unless it is a cache of stored data, name it in local= of the class",
+        where,
+    )
+
+
+@lru_cache(1024)
+def _warn_of_trace(where: str) -> None:
+    _log.warning(
+        "a read-only method or a setter has changed %s, which is taken to belong to this process,"
+        " so calls on this member see the change; members differ if a call clears it or depends on"
+        " it; name it in local= of the class, or invalidate it by an assignment",
         where,
     )
 
