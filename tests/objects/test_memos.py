@@ -1,4 +1,4 @@
-"""A memo that calls can see is named in a warning."""
+"""Calls do not see the memo of a read, unless it holds a lock or the like."""
 
 import pytest
 
@@ -9,5 +9,5 @@ pytestmark = pytest.mark.usefixtures("declared")
 
 @pytest.mark.sample(12)
 @pytest.mark.parametrize("case", memos.CASES, ids=str)
-def test_members_agree_unless_one_has_warned(case):
+def test_members_agree_after_a_call_invalidates_a_memo(case):
     memos.compare(*case)

@@ -145,7 +145,7 @@ class Watch:
             if (before := state.untraced.get(key)) is None:
                 continue
             after = private.present(instance, key[1])
-            if (is_same := are_equal(before, after)) or _serves_process(before, after):
+            if (is_same := are_equal(before, after)) or _serves_process(state, before, after):
                 if not is_same:
                     _warn_of_trace(_where(state, *key))
                 state.untraced.pop(key, None)
@@ -337,14 +337,14 @@ def _of_class(instance: Stateful, name: str) -> Any:
     return found[0].__get__(instance, kind) if hasattr(type(found[0]), "__get__") else found[0]
 
 
-def _serves_process(before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
+def _serves_process(state: State, before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
     """Return whether a change is about a lock or a callback, which methods must then get."""
     try:
-        shared = private.shared_in(after)
+        shared = private.shared_in(state, after)
     except RuntimeError:  # Another thread is changing it, or it is too deep.
         return True
     is_empty = not after or after[0] is None
-    return bool(shared or is_empty) and shared != private.shared_in(before)
+    return bool(shared or is_empty) and shared != private.shared_in(state, before)
 
 
 def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:

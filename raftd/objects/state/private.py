@@ -15,11 +15,14 @@ import operator
 import re
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView
 from contextlib import suppress
+from datetime import tzinfo
 from functools import cached_property, lru_cache, partial
+from pathlib import PurePath
 from types import (
     GetSetDescriptorType,
+    MappingProxyType,
     MemberDescriptorType,
     MethodType,
     ModuleType,
@@ -60,6 +63,8 @@ _SHARED_PROTOCOLS: Final = (
     ("acquire", "release"),
     ("debug", "info", "warning", "error"),
 )
+_SHARED_DATA: Final = (PurePath, tzinfo, re.Match, MappingProxyType, MappingView)
+"""Values that methods may get without a copy, although they do not serve the process."""
 
 _log = logging.getLogger("raftd")
 
@@ -163,9 +168,14 @@ def belongs_to_process(value: Any) -> bool:
     return not issubclass(kind, (enum.Enum, Stateful, Unknown)) and _is_shared(kind)
 
 
-def shared_in(value: Any) -> list[int]:
+def shared_in(state: State, value: Any) -> list[int]:
     """Return the ids of the parts of a value that belong to the process."""
-    return Fingerprint(value, lambda instance: True).shared
+    return [
+        id(part)
+        for part in Fingerprint(value, lambda instance: True).shared
+        if not issubclass(type(part), _SHARED_DATA)
+        and not (issubclass(type(part), Stateful) and is_in(state, part))
+    ]
 
 
 @lru_cache(1024)
@@ -424,7 +434,7 @@ class Fingerprint:
         schemas: Mapping[str, Schema] | None = None,
     ) -> None:
         self.has_shared = self._has_data = False
-        self.shared: list[int] = []  # Ids, without the factories of defaultdicts.
+        self.shared: list[Any] = []  # Without the factories of defaultdicts.
         self._is_own = is_own
         self._identities = identities
         self._schemas = schemas or {}
@@ -481,7 +491,8 @@ class Fingerprint:
                 parts[2] = _without_carried_defaults(parts[2], form, self._schemas[form.name])
         first = len(self.shared)
         found = self._shared(value) if parts is None else (kind, self._of(parts[1:]))
-        if kind is defaultdict and self.shared[first : first + 1] == [id(value.default_factory)]:
+        has_more = len(self.shared) > first
+        if kind is defaultdict and has_more and self.shared[first] is value.default_factory:
             del self.shared[first]
         return found
 
@@ -503,8 +514,10 @@ class Fingerprint:
         if isinstance(value, type):  # The arguments of most objects name their class.
             return type, value
         self.has_shared = True
-        self.shared.append(id(value))
-        return "shared", id(value) if self._identities else 0
+        if not self._identities:  # Such a fingerprint is kept, and must not hold a connection open.
+            return "shared", 0
+        self.shared.append(value)
+        return "shared", id(value)
 
 
 @lru_cache(1024)

@@ -1,6 +1,7 @@
 """One member memoizes a value that cannot be stored, and a call invalidates the memo.
 
-The oracle: members agree, or a warning has said that they may differ; its remedies work.
+The oracle: members agree. Calls must get a lock or the like that a read has added; a warning then
+says that members may differ, and its remedies work.
 """
 
 from itertools import product
@@ -26,12 +27,11 @@ _VALUES = (
     "re.match('a', 'a')",
     "dict().keys()",
     "types.MappingProxyType({})",
-    "iter([])",
     "self.part",
-    "threading.Lock()",
-    "lambda: 1",
+    "[(pathlib.Path('a'), self.part)]",
 )
-CASES = list(product(_VALUES, ("read", "setter"), ("clear", "assignment", "local")))
+_OF_PROCESS = ("iter([])", "threading.Lock()", "lambda: 1")
+CASES = list(product(_VALUES + _OF_PROCESS, ("read", "setter"), ("clear", "assignment", "local")))
 
 
 def compare(value, author, way):
@@ -40,9 +40,9 @@ def compare(value, author, way):
     cluster = Cluster(_SOURCE.format(value=value, local=local, statement=statement))
     node = cluster.nodes[0]
     node.program.enter()
-    with patch.object(access, "_warn_of_trace", create=True) as warning:
+    with patch.object(access, "_warn_of_trace") as warning:
         node.root.look(1) if author == "read" else setattr(node.root, "option", 1)
-    if not (warning.called and way == "clear"):
+    if not (value in _OF_PROCESS and warning.called and way == "clear"):
         cluster.call(node, "run")
         if node.root._memo:
             raise Wrong("the memo is still filled")
