@@ -2,8 +2,10 @@
 
 import dis
 import inspect
+import logging
 from abc import abstractmethod
 from collections.abc import Iterator
+from functools import lru_cache
 from types import CodeType
 from typing import Any, Final
 
@@ -11,9 +13,10 @@ from raftd.objects.format.calls import ObjectCall, join
 from raftd.objects.format.codec import is_storable
 from raftd.objects.format.features import applying
 from raftd.objects.format.tables import DELETED, DICT
+from raftd.objects.state.access import get_attribute
 from raftd.objects.state.base import BUILT_IN, Place, Stateful, attributes_of, layout
 from raftd.objects.state.link import ObjectRoute
-from raftd.objects.state.private import belongs_to_process, reachable
+from raftd.objects.state.private import belongs_to_process
 from raftd.objects.state.runner import ATTRIBUTE
 from raftd.objects.state.state import State
 from raftd.objects.state.views import FrozenItems, FrozenList
@@ -22,6 +25,8 @@ from raftwire.errors import AdminError
 _CLASSES: Final[dict[type[Stateful], type[Stateful]]] = {}
 _ANY_NAME: Final = "*"
 _ANY_CACHE: Final = "__dict__"
+_GUARDED_HOOKS: Final = ("__getattribute__", "__setattr__", "__delattr__")
+"""The methods of the program that `access` wraps."""
 
 _own = object.__getattribute__
 
@@ -58,25 +63,18 @@ def make_proxies(state: State) -> None:
         object.__setattr__(instance, "__class__", _proxy_class(type(instance)))
 
 
-def _inner_functions(member: Any) -> tuple[Any, ...]:
-    """Return the setter and deleter of a property, or the function that a decorator has wrapped."""
-    if isinstance(member, property):
-        return member.fset, member.fdel
-    inner = inspect.getattr_static(member, "__wrapped__", None)
-    return (inner, inspect.unwrap(member)) if hasattr(member, "_raftd_spec") else (inner,)
-
-
 def _assigned_by(kind: type) -> Iterator[str]:
     codes: list[CodeType] = []
     for base in kind.__mro__:
         for name, value in vars(base).items() if base.__module__[:6] != "raftd." else ():
-            if name not in ("__init__", "__post_init__"):
-                functions = filter(inspect.isfunction, reachable(value, _inner_functions).values())
-                codes += [
-                    each.__code__
-                    for each in functions
-                    if not each.__globals__.get("__name__", "").startswith("raftd.")
-                ]
+            if value is get_attribute:  # Every class has it, but it is not the program's code.
+                continue
+            function = inspect.unwrap(value) if hasattr(value, "_raftd_spec") else value
+            if inspect.isfunction(function) and name not in ("__init__", "__post_init__"):
+                codes.append(function.__code__)
+                own = getattr(function, "__wrapped__", None)
+                if name in _GUARDED_HOOKS and inspect.isfunction(own):
+                    codes.append(own.__code__)
     while codes:
         code = codes.pop()
         codes += [constant for constant in code.co_consts if isinstance(constant, CodeType)]
@@ -149,11 +147,23 @@ def _may_be_outdated(
     link: RemoteRoute, instance: Stateful, kind: type[Stateful], name: str
 ) -> bool:
     """Return whether an attribute is a cached property with data that a call may invalidate."""
-    return (
-        name in layout(kind).caches
-        and not link.assigned.isdisjoint((name, _ANY_NAME, _ANY_CACHE))
-        and not applying.version
-        and is_storable(vars(instance).get(name))
+    if name not in layout(kind).caches or applying.version:
+        return False
+    own = vars(instance)
+    if not link.assigned.isdisjoint((name, _ANY_NAME, _ANY_CACHE)) and is_storable(own.get(name)):
+        return True
+    if name in own and not belongs_to_process(own[name]):
+        _warn_of_kept_cache(f"{kind.__name__}.{name}")
+    return False
+
+
+@lru_cache(1024)
+def _warn_of_kept_cache(where: str) -> None:
+    logging.getLogger("raftd").warning(
+        "this client keeps the first value of the cached property %s, because no method was seen to"
+        " invalidate it, or the value cannot be stored; if that is right, make it private and name"
+        " it in local= of the class; otherwise use it through a read-only method",
+        where,
     )
 
 

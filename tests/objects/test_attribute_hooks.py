@@ -1,7 +1,8 @@
 """A class's own hooks for attributes run once, within the call, when a closure uses them."""
 
-from contextlib import contextmanager
-from functools import cached_property, wraps
+from fractions import Fraction
+from functools import cached_property
+from threading import Lock
 from uuid import uuid4
 
 import pytest
@@ -48,34 +49,26 @@ def test_a_client_keeps_a_cache_that_nothing_invalidates(declared, tmp_path):
         assert len({worker._token for _ in range(2)}) == 1
 
 
-def test_a_client_knows_that_setters_and_decorators_invalidate_a_cache(declared, tmp_path):
-    def drop(self, *_):
-        del self.area
-
-    def invalidating(method):
-        @wraps(method)
-        def wrapper(self):
-            self.__dict__.pop("area", None)
-
-        return wrapper
-
-    @contextmanager
-    def editing(self):
-        del self.area
-        yield
-
-    class Square(raftd.Replicated):
+def test_a_client_names_the_caches_that_it_keeps(declared, tmp_path, caplog):
+    class Square(raftd.Replicated, local=["_token"]):
         area = cached_property(lambda self: self.side**2)
+        outline = cached_property(lambda self: self.side * 4)
+        share = cached_property(lambda self: Fraction(1, self.side))
+        _token = cached_property(lambda self: uuid4())
+        _lock = cached_property(lambda self: Lock())
+
+        def forget(self):
+            del self.outline, self.share
 
         @raftd.replicated
         def resize(self, side):
             self.side = side
 
-    ways = [property(None, drop), property(None, None, drop), editing]
-    ways.append(raftd.replicated(invalidating(lambda self: None)))
-    squares = {f"s{n}": type("Own", (Square,), {"way": way})() for n, way in enumerate(ways)}
-    with raftd.SharedNode(1, {1: f"127.0.0.1:{free_port()}"}, data_dir=tmp_path, objects=squares):
-        for side in (2, 3):
-            for square in squares.values():
-                square.resize(side)
-            assert [square.area for square in squares.values()] == [side**2] * len(ways)
+    square, peers = Square(), {1: f"127.0.0.1:{free_port()}"}
+    with raftd.SharedNode(1, peers, data_dir=tmp_path, objects={"square": square}):
+        for side in (2, 3, 4):
+            square.resize(side)
+            assert (square.area, square.outline, square.share) == (4, side * 4, 0.5)
+            assert None not in (square._token, square._lock)
+    warnings = [record.args for record in caplog.records if "keeps the first value" in record.msg]
+    assert warnings == [("Square.area",), ("Square.share",)]
