@@ -51,6 +51,12 @@ def test_a_change_to_an_equal_value(change, place):
     equal_values.compare(change, place)
 
 
+@pytest.mark.sample(3)
+@pytest.mark.parametrize("case", equal_values.SHARD_CASES, ids=str)
+def test_a_swap_of_equal_collections(case):
+    equal_values.compare_shards(*case)
+
+
 def test_a_scan_of_many_private_instances_warns_of_its_cost(caplog):
     setup = (
         "import dataclasses, raftd; Row = raftd.storable(dataclasses.make_dataclass('Row', 'n'));"

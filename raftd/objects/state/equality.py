@@ -6,7 +6,8 @@ from collections.abc import Collection
 from typing import Any, Final
 
 from raftd.objects.format import standard_types
-from raftd.objects.state.private import Fingerprint, is_watched
+from raftd.objects.state.base import Stateful
+from raftd.objects.state.private import Fingerprint, is_data, is_watched
 
 _SETTINGS: Final[dict[type, str]] = {
     defaultdict: "default_factory",
@@ -46,9 +47,10 @@ def _are_equal(one: Any, other: Any) -> bool:
             {*map(type, one), *map(type, other)} <= {str, int, bytes}
             or _have_equal_items(one, [*map(dict(zip(other, other, strict=True)).get, one)])
         )
-    if is_watched(kind):
+    if is_watched(kind) or issubclass(kind, Stateful):
         return bool(fingerprint(one) == fingerprint(other))
-    return bool(one == other)
+    has_parts = is_data(kind)  # type: ignore[arg-type]
+    return bool(one == other) and (not has_parts or fingerprint(one) == fingerprint(other))
 
 
 def fingerprint(value: Any) -> Any:

@@ -3,8 +3,9 @@
 from itertools import product
 
 from tests.objects.changes import reads
+from tests.objects.changes.cluster import Cluster
 
-_IMPORTS = "from datetime import *; from decimal import Decimal"
+_IMPORTS = "from datetime import *; from decimal import Decimal; import collections, types"
 _INDEX = "type('Index', (dict,), {'hits': 0, '__module__': 'program'})()"
 _TAGGED = "(lambda d: setattr(d, 'tag', 0) or d)(OrderedDict.fromkeys(range(6)))"
 
@@ -21,6 +22,8 @@ _STORABLE = {
 _CHANGES = _STORABLE | {
     "maxlen": ("deque()", "X = deque(X, 3)", "X.maxlen"),
     "subclass": (_INDEX, "X.hits += 1", "X.hits"),
+    "object": ("types.SimpleNamespace(n=1)", "X = types.SimpleNamespace(n=1.0)", "X.n"),
+    "mapping": ("collections.UserDict(a=1, b=2)", "X = collections.UserDict(b=2, a=1)", "[*X]"),
     "attribute": (_TAGGED, "X.tag += 1", "X.tag"),
 }
 _PLACES = {
@@ -42,7 +45,33 @@ def compare(change, place):
         reads.check(f"{_IMPORTS}; {setup.format(value)}", [*steps, ("call", [look])])
 
 
+_SHARDS = """
+import collections, raftd
+class Root(raftd.Replicated):
+    def __init__(self):
+        self.a, self.b = raftd.{0}(), raftd.{0}()
+        self._order = {1}([self.a, self.b])
+    def turn(self, _): self._order.reverse()
+    look, option = raftd.readonly(turn), property(None, turn)
+    @raftd.replicated
+    def run(self): return self._order[0] is self.a
+"""
+SHARD_CASES = list(
+    product(("ReplicatedDict", "ReplicatedSet"), ("list", "collections.deque"), ("read", "setter"))
+)
+
+
+def compare_shards(kind, container, author):
+    """Nested collections with equal items change places."""
+    cluster = Cluster(_SHARDS.format(kind, container))
+    node = cluster.nodes[0]
+    node.root.look(1) if author == "read" else setattr(node.root, "option", 1)
+    cluster.call(node, "run")
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for case in CASES:
         yield "a read leaves an equal value: {}, {}.".format(*case), compare, case
+    for case in SHARD_CASES:
+        yield "two of {} in a {} are swapped by a {}.".format(*case), compare_shards, case
