@@ -114,14 +114,17 @@ class Replicated(StateMachineMethods):
         def __delattr__(self, name: str) -> None:
             binding = self._raftd
             if type(binding) is Scope:
+                # After ``in``, only the members on which a read has filled a cache get here.
+                is_conditional = name in binding.invalidated and name in layout(type(self)).caches
                 binding.invalidated.add(name)
+                binding.removed.add(name)
             if type(binding) is Scope and name[0] == "_" and applying.features.tracks_private:
                 if name not in binding.unreadable:
                     hasattr(self, name)  # A working copy gets a private attribute at its first use.
                 object.__delattr__(self, name)
                 if name in layout(type(self)).local:
                     _set_local(binding, name)
-                else:
+                elif not (is_conditional and applying.features.ignores_caches):
                     binding.deleted.add(name)
             elif not access.intercept(self, name):
                 with _check_writable(self, name):

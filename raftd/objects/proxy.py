@@ -16,7 +16,7 @@ from raftd.objects.format.tables import DELETED, DICT
 from raftd.objects.state.access import get_attribute
 from raftd.objects.state.base import BUILT_IN, Place, Stateful, attributes_of, layout
 from raftd.objects.state.link import ObjectRoute
-from raftd.objects.state.private import belongs_to_process
+from raftd.objects.state.private import belongs_to_process, is_resource
 from raftd.objects.state.runner import ATTRIBUTE
 from raftd.objects.state.state import State
 from raftd.objects.state.views import FrozenItems, FrozenList
@@ -150,9 +150,10 @@ def _may_be_outdated(
     if name not in layout(kind).caches or applying.version:
         return False
     own = vars(instance)
-    if not link.assigned.isdisjoint((name, _ANY_NAME, _ANY_CACHE)) and is_storable(own.get(name)):
+    may_change = not link.assigned.isdisjoint((name, _ANY_NAME, _ANY_CACHE))
+    if may_change and is_storable(own.get(name)):
         return True
-    if name in own and not belongs_to_process(own[name]):
+    if name in own and (may_change or not is_resource(own[name])):
         _warn_of_kept_cache(f"{kind.__name__}.{name}")
     return False
 

@@ -4,6 +4,7 @@ from fractions import Fraction
 from functools import cached_property
 from threading import Lock
 from uuid import uuid4
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -55,6 +56,7 @@ def test_a_client_names_the_caches_that_it_keeps(declared, tmp_path, caplog):
         outline = cached_property(lambda self: self.side * 4)
         share = cached_property(lambda self: Fraction(1, self.side))
         _token = cached_property(lambda self: uuid4())
+        _zone = cached_property(lambda self: ZoneInfo("UTC"))
         _lock = cached_property(lambda self: Lock())
 
         def forget(self):
@@ -69,6 +71,6 @@ def test_a_client_names_the_caches_that_it_keeps(declared, tmp_path, caplog):
         for side in (2, 3, 4):
             square.resize(side)
             assert (square.area, square.outline, square.share) == (4, side * 4, 0.5)
-            assert None not in (square._token, square._lock)
+            assert None not in (square._token, square._lock, square._zone)
     warnings = [record.args for record in caplog.records if "keeps the first value" in record.msg]
-    assert warnings == [("Square.area",), ("Square.share",)]
+    assert warnings == [("Square.area",), ("Square.share",), ("Square._zone",)]

@@ -11,3 +11,9 @@ pytestmark = pytest.mark.usefixtures("declared")
 @pytest.mark.parametrize("case", memos.CASES, ids=str)
 def test_members_agree_after_a_call_invalidates_a_memo(case):
     memos.compare(*case)
+
+
+@pytest.mark.sample(12)
+@pytest.mark.parametrize("case", memos.CACHED_CASES, ids=str)
+def test_members_agree_after_a_call_removes_a_cached_property(case):
+    memos.compare_cached(*case)

@@ -33,7 +33,7 @@ class Features:
     counts_frames: bool  # The limit of the stack is the same on every version of Python.
     records_schemas: bool  # See `raftd.objects.format.schemas`.
     follows_references: bool  # What leads back to the program's object acts within the call.
-    ignores_caches: bool  # Filling a cached property changes no model, nor an object with slots.
+    ignores_caches: bool  # No row depends on the cached properties that reads have filled.
     reads_lazily: bool  # The keys and values of a large dict are read when they are used.
     shortens_failures: bool  # Only the class of an exception counts; see `batch.remembered`.
     digests_once: bool  # A repeated result is not in the digest: some members may not have kept it.

@@ -1,6 +1,8 @@
 """Finds what has changed in the objects that a call has run on, and writes it to the drafts."""
 
+import logging
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.format.calls import join
@@ -17,10 +19,11 @@ from raftd.objects.state.base import (
     Stateful,
     attributes_of,
     class_at,
+    dict_of,
     layout,
 )
 from raftd.objects.state.caches import left_by_reads
-from raftd.objects.state.private import Fingerprint, belongs_to_process
+from raftd.objects.state.private import Fingerprint, belongs_to_process, is_resource
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
 
@@ -91,8 +94,11 @@ class _Collector:
         if new and self._tracks_private and isinstance(binding, Scope):
             self._take_along(instance, binding, path)
         values = attributes_of(instance)
-        for name in layout(type(instance)).local:
+        declared = layout(type(instance))
+        for name in declared.local:
             values.pop(name, None)
+        if declared.caches and isinstance(binding, Scope) and applying.features.ignores_caches:
+            self._leave_out_caches(instance, binding, values)
         if isinstance(binding, Place):
             for name in layout(type(instance)).item_tables.keys() - values.keys():
                 if not new:
@@ -122,6 +128,27 @@ class _Collector:
                 self.found.append(_Attribute(path, name, DELETED))
         if not new:
             self._note_resets(instance, binding, path)
+
+    def _leave_out_caches(self, instance: Stateful, scope: Scope, values: dict[str, Any]) -> None:
+        """Write no row for the lock, path or callback that a read has cached on some members."""
+        state, declared = self._state, layout(type(instance))
+        for name in declared.caches - scope.assigned:
+            key = scope.path, name
+            is_early = state.initial is None or key in state.initial_caches
+            if name[0] != "_" or (is_early and name not in declared.local):
+                continue
+            was_lent = scope.borrowed.pop(name, None) is not None
+            if belongs_to_process(values.get(name)):
+                del values[name]
+            if name in scope.removed:
+                state.removed_caches.add(key)
+                is_logged = name in scope.deleted
+                if (
+                    was_lent
+                    and not is_logged
+                    and is_resource(dict_of(state.objects[scope.path]).get(name))
+                ):
+                    _warn_of_removal(self._transaction.where(join(*key)), name)
 
     def _note_resets(self, instance: Stateful, scope: Scope, path: str) -> None:
         """Note the caches that the call has reset, as with ``self._total = None``."""
@@ -288,6 +315,17 @@ class _Collector:
             _comparable([_Attribute.as_written(part, by, state.string_keys) for part in own(by)])
             for by in ({}, state.schemas)
         )
+
+
+@lru_cache(1024)
+def _warn_of_removal(where: str, name: str) -> None:
+    logging.getLogger("raftd").warning(
+        "a call has invalidated %s, which is taken to belong to this process, so a member that"
+        " catches up by a snapshot may keep its former value; if it depends on stored data,"
+        " write del self.%s without a condition, in a new version of the method",
+        where,
+        name,
+    )
 
 
 def _comparable(attributes: list[_Attribute]) -> list[shapes.Initial]:

@@ -581,7 +581,8 @@ def _warn_of_trace(where: str) -> None:
     _log.warning(
         "a read-only method or a setter has changed %s, which is taken to belong to this process,"
         " so calls on this member see the change; members differ if a call clears it or depends on"
-        " it; name it in local= of the class, or invalidate it by an assignment",
+        " it; if it is a cache of stored data, invalidate it by an assignment, otherwise name it in"
+        " local= of the class",
         where,
     )
 

@@ -9,26 +9,28 @@ from typing import Any
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import decode
 from raftd.objects.format.features import using_schemas
-from raftd.objects.state.base import dict_of, layout
+from raftd.objects.state.base import Scope, dict_of, layout
 from raftd.objects.state.equality import are_equal
-from raftd.objects.state.private import belongs_to_process, present
+from raftd.objects.state.private import belongs_to_process, is_resource, present
 from raftd.objects.state.state import Attribute, State
 
 
 class WatchedAttributes(dict[str, Any]):
     """The ``__dict__`` of a working copy. It notes the names that a method tries to remove."""
 
-    __slots__ = ("_invalidated",)
+    __slots__ = ("_invalidated", "_removed")
 
-    def __init__(self, invalidated: set[str]) -> None:
-        self._invalidated = invalidated
+    def __init__(self, scope: Scope) -> None:
+        self._invalidated, self._removed = scope.invalidated, scope.removed
 
     def pop(self, name: str, /, *default: Any) -> Any:
         self._invalidated.add(name)
+        self._removed.add(name)
         return super().pop(name, *default)
 
     def __delitem__(self, name: str) -> None:
         self._invalidated.add(name)
+        self._removed.add(name)
         super().__delitem__(name)
 
     def __contains__(self, name: Any) -> bool:
@@ -50,6 +52,12 @@ def is_from_read(state: State, path: str, name: str, value: Any) -> bool:
     """Return whether a restart would leave empty a cached property that has no row."""
     is_late = state.initial is not None and (path, name) not in state.initial_caches
     return is_late and not belongs_to_process(value)
+
+
+def survives_reset(state: State, key: Attribute, value: Any) -> bool:
+    """Return whether a private cached property without a row keeps its value in a reset."""
+    is_early = state.initial is None or key in state.initial_caches
+    return key not in state.removed_caches and (is_early or is_resource(value))
 
 
 def left_by_reads(state: State) -> list[Attribute]:

@@ -168,6 +168,11 @@ def belongs_to_process(value: Any) -> bool:
     return not issubclass(kind, (enum.Enum, Stateful, Unknown)) and _is_shared(kind)
 
 
+def is_resource(value: Any) -> bool:
+    """The same, except for plain data such as a path or a zone."""
+    return belongs_to_process(value) and not issubclass(type(value), _SHARED_DATA)
+
+
 def shared_in(state: State, value: Any) -> list[int]:
     """Return the ids of the parts of a value that belong to the process."""
     return [

@@ -28,7 +28,7 @@ from raftd.objects.state.base import (
     layout,
     removal,
 )
-from raftd.objects.state.caches import is_from_read, left_by_reads, whole
+from raftd.objects.state.caches import left_by_reads, survives_reset, whole
 from raftd.objects.state.history import RowChange
 from raftd.objects.state.private import class_values
 from raftd.objects.state.shapes import is_record
@@ -341,7 +341,7 @@ class _Update:
             if name[0] != "_":  # Calls would get the value of the class, which is still filled.
                 state.untraced[path, name] = tuple(Saved(each).copy for each in untraced)
         value = self._value(instance, name) if name in layout(type(instance)).caches else ()
-        if value and (name[0] != "_" or is_from_read(state, path, name, *value)):
+        if value and (name[0] != "_" or not survives_reset(state, (path, name), *value)):
             self._set(instance, name)
 
     def bind(self, path: str, instance: Stateful) -> None:

@@ -48,6 +48,8 @@ class State:
         self.initial_private: dict[str, dict[str, Any]] = {}
         # Path and name of the cached properties that had a value when a node first started.
         self.initial_caches: set[tuple[str, str]] = set()
+        # The cached properties that a call has removed; a reset empties them whatever they hold.
+        self.removed_caches: set[Attribute] = set()
         # By path and name: the process's own value, or none, that a stored private attribute hides.
         self.shadowed: dict[str, dict[str, tuple[Any, ...]]] = {}
         # Attributes that have their initial value, which is not in the node's store.

@@ -110,7 +110,7 @@ class ObjectTransaction:
         self.copies[path] = instance
         scope, declared = Scope(self.borrow, self._unique_id, path), layout(kind)
         if declared.caches:
-            object.__setattr__(instance, "__dict__", caches.WatchedAttributes(scope.invalidated))
+            object.__setattr__(instance, "__dict__", caches.WatchedAttributes(scope))
         values, slots = dict_of(instance), declared.slots
         values["_raftd"] = scope
         rows, prefix = self.state.tables[path].rows, f"{path}." if path else ""

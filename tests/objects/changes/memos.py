@@ -7,7 +7,7 @@ says that members may differ, and its remedies work.
 from itertools import product
 from unittest.mock import patch
 
-from raftd.objects.state import access
+from raftd.objects.state import absorb, access
 from tests.objects.changes.cluster import Cluster, Wrong
 
 _SOURCE = """
@@ -48,7 +48,62 @@ def compare(value, author, way):
             raise Wrong("the memo is still filled")
 
 
+_CACHED_SOURCE = """
+import functools, zoneinfo, raftd
+class Client(str):
+    def __enter__(self): pass
+class Root(raftd.Replicated, local={local}):
+    def __init__(self): self.text = "UTC"
+    _value = functools.cached_property(lambda self: {value}(self.text))
+    @raftd.readonly
+    def look(self): return str(self._value)
+    @raftd.replicated
+    def use(self): return self.look()
+    @raftd.replicated
+    def move(self, text):
+        self.text = text
+        {removal}
+        return {result}
+"""
+CACHED_CASES = list(
+    product(
+        ("zoneinfo.ZoneInfo", "Client", "str"),
+        (
+            "vars(self).pop('_value', None)",
+            "del self._value",
+            "if '_value' in vars(self): del self._value",
+            "if '_value' in vars(self): del vars(self)['_value']",
+        ),
+        ("text", "self.look()"),
+        ("log", "snapshot", "local"),
+    )
+)
+
+
+def compare_cached(value, removal, result, way):
+    """The memo is a cached property, which one member has not filled."""
+    local = ["_value"] * (way == "local")
+    source = _CACHED_SOURCE.format(value=value, removal=removal, result=result, local=local)
+    cluster = Cluster(source)
+    first, second, _ = cluster.nodes
+    for text in ("GMT", "UTC"):
+        first.root.look(), second.root.look()
+        second.is_up = way != "snapshot"
+        with patch.object(absorb, "_warn_of_removal", create=True) as warning:
+            found = {cluster.call(first, "move", text)}
+        if not second.is_up:
+            if warning.called and value == "Client" and not removal.startswith("del"):
+                return
+            second.install(first.checkpoint())
+            second.is_up = True
+        found |= {cluster.call(first, "use"), first.root.look(), second.root.look()}
+        if found != {text}:
+            raise Wrong(f"the cached value is outdated: {found}")
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for case in CASES:
         yield "a memo of {} is filled by a {}, and invalidated by {}.".format(*case), compare, case
+    for case in CACHED_CASES:
+        yield "a cached {} is removed by {}, with {}; {}.".format(*case), compare_cached, case
