@@ -115,8 +115,7 @@ class Replicated(StateMachineMethods):
             binding = self._raftd
             if type(binding) is Scope:
                 # After ``in``, only the members on which a read has filled a cache get here.
-                is_conditional = name in binding.invalidated and name in layout(type(self)).caches
-                binding.invalidated.add(name)
+                is_conditional = name in binding.sought and name in layout(type(self)).caches
                 binding.removed.add(name)
             if type(binding) is Scope and name[0] == "_" and applying.features.tracks_private:
                 if name not in binding.unreadable:

@@ -17,3 +17,13 @@ def test_members_agree_after_a_call_invalidates_a_memo(case):
 @pytest.mark.parametrize("case", memos.CACHED_CASES, ids=str)
 def test_members_agree_after_a_call_removes_a_cached_property(case):
     memos.compare_cached(*case)
+
+
+@pytest.mark.sample(12)
+@pytest.mark.parametrize("case", memos.KEPT_CASES, ids=str)
+def test_a_snapshot_resets_only_invalidated_caches(case):
+    memos.compare_kept(*case)
+
+
+def test_an_earlier_removal_spares_a_cache_of_init():
+    memos.compare_prefilled()

@@ -22,6 +22,7 @@ from raftd.objects.apply.persist import (
     store_changes,
     store_drafts,
     store_header,
+    store_removed_cache,
 )
 from raftd.objects.apply.recording import RECORD, load_schemas, record
 from raftd.objects.apply.samples import store_samples_of_arguments
@@ -267,6 +268,8 @@ class Executor:
         if drafts := transaction.changed_drafts():
             self._checksum = store_changes(context, self._state, drafts, self._checksum)
             self._revision = transaction.revision
+        for key in transaction.removed_caches:
+            store_removed_cache(context, key)
         if drafts or transaction.stale or (transaction.used and self._state.has_traces):
             commit(transaction, drafts)
 

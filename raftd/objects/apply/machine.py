@@ -13,7 +13,7 @@ from raftd.objects.apply.abilities import Abilities
 from raftd.objects.apply.costs import Costs
 from raftd.objects.apply.executor import AppliedCommand, Executor
 from raftd.objects.apply.loader import Loader
-from raftd.objects.apply.persist import load_added, load_header
+from raftd.objects.apply.persist import load_added, load_header, load_removed_caches
 from raftd.objects.apply.queries import ASK_AGAIN, CHUNK, READ, Queries
 from raftd.objects.apply.version1 import RECORD_KEY, apply_call, first_record, tables_of
 from raftd.objects.calling.local import capture, place_of
@@ -151,6 +151,7 @@ class ObjectMachine(StateMachine):
             if is_new and (why := self._raftd_preloader.failing_hooks(tables, reader)):
                 raise self._refusal(why)
             with state.lock:
+                state.removed_caches |= load_removed_caches(reader) - state.initial_caches
                 replace(state, tables, schemas, revision)
                 empty_caches(state)
         else:

@@ -1,7 +1,8 @@
 """The tables of an object in the node's store, from cluster version 2 on: one record for each row.
 
 ``t PATH NUL KEY`` holds a row, ``h`` the header, and ``a NAME`` the initial value of an attribute
-that a later version of the class has added. For ``s``, see `samples`.
+that a later version of the class has added. ``c PATH`` marks a private cached property that a call
+has removed. For ``s``, see `samples`.
 """
 
 import re
@@ -27,7 +28,7 @@ from raftd.objects.format.notes import VERSION
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below
 from raftd.objects.state import shapes
 from raftd.objects.state.base import BUILT_IN, VIEWS
-from raftd.objects.state.state import State
+from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.transaction import Drafts, ObjectTransaction
 from raftd.state_machine.interface import ApplyContext, CannotApply, Reader
 
@@ -36,6 +37,8 @@ ROWS_END: Final = b"u"
 """The range of the keys of all rows."""
 
 _ADDED_PREFIX: Final = b"a"
+_REMOVED_START: Final = b"c"
+_REMOVED_END: Final = b"d"
 _HEADER_KEY: Final = b"h"
 _HEADER: Final = Struct(">BQ?")
 """Format, revision, and whether the keys of dicts become strings."""
@@ -69,6 +72,16 @@ def store_added(context: ApplyContext, transaction: ObjectTransaction) -> None:
 
 def load_added(reader: Reader, name: str) -> bytes | None:
     return reader.get(_ADDED_PREFIX + name.encode())
+
+
+def store_removed_cache(context: ApplyContext, key: Attribute) -> None:
+    """Have snapshots reset a cached property. It is in no checksum: only some members may do so."""
+    context.put(_REMOVED_START + join(*key).encode(), b"1")
+
+
+def load_removed_caches(reader: Reader) -> set[Attribute]:
+    keys = (key for key, _ in reader.scan(_REMOVED_START, _REMOVED_END))
+    return {key.removeprefix(_REMOVED_START).decode().rpartition(".")[::2] for key in keys}
 
 
 def store_rows(

@@ -19,11 +19,10 @@ from raftd.objects.state.base import (
     Stateful,
     attributes_of,
     class_at,
-    dict_of,
     layout,
 )
 from raftd.objects.state.caches import left_by_reads
-from raftd.objects.state.private import Fingerprint, belongs_to_process, is_resource
+from raftd.objects.state.private import Fingerprint, belongs_to_process
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
 
@@ -141,13 +140,8 @@ class _Collector:
             if belongs_to_process(values.get(name)):
                 del values[name]
             if name in scope.removed:
-                state.removed_caches.add(key)
-                is_logged = name in scope.deleted
-                if (
-                    was_lent
-                    and not is_logged
-                    and is_resource(dict_of(state.objects[scope.path]).get(name))
-                ):
+                self._transaction.removed_caches.append(key)
+                if was_lent and name in scope.sought:
                     _warn_of_removal(self._transaction.where(join(*key)), name)
 
     def _note_resets(self, instance: Stateful, scope: Scope, path: str) -> None:
@@ -158,8 +152,9 @@ class _Collector:
                 stale.append((path, name))
         if scope.fetched or scope.assigned:
             self._transaction.used.append((path, scope.fetched, scope.assigned))
-        if scope.invalidated:
-            stale += [(path, name) for name in scope.invalidated & layout(type(instance)).caches]
+        if scope.sought or scope.removed:
+            names = (scope.sought | scope.removed) & layout(type(instance)).caches
+            stale += [(path, name) for name in names]
 
     def _add(
         self,
@@ -320,9 +315,9 @@ class _Collector:
 @lru_cache(1024)
 def _warn_of_removal(where: str, name: str) -> None:
     logging.getLogger("raftd").warning(
-        "a call has invalidated %s, which is taken to belong to this process, so a member that"
-        " catches up by a snapshot may keep its former value; if it depends on stored data,"
-        " write del self.%s without a condition, in a new version of the method",
+        "a call invalidates %s only on the members that have filled it, so one that catches up by"
+        " a snapshot may keep its former value; if it depends on stored data, write"
+        " self.__dict__.pop(%r, None) without a condition",
         where,
         name,
     )

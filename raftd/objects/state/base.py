@@ -43,8 +43,8 @@ class Scope:
     assigned: set[str] = field(default_factory=set)
     fetched: set[str] = field(default_factory=set)
     deleted: set[str] = field(default_factory=set)  # Only private ones.
-    invalidated: set[str] = field(default_factory=set)  # It may have meant to remove these.
-    removed: set[str] = field(default_factory=set)  # Those that it has not merely looked for.
+    sought: set[str] = field(default_factory=set)  # It has looked for these in ``__dict__``.
+    removed: set[str] = field(default_factory=set)  # It has tried to remove these.
     # For the attributes that are copies of the process's own: what to compare them with.
     borrowed: dict[str, Any] = field(default_factory=dict)
     unreadable: tuple[str, ...] = ()  # The attributes that need a class which this member lacks.

@@ -12,30 +12,29 @@ from raftd.objects.format.features import using_schemas
 from raftd.objects.state.base import Scope, dict_of, layout
 from raftd.objects.state.equality import are_equal
 from raftd.objects.state.private import belongs_to_process, is_resource, present
+from raftd.objects.state.shapes import has_been
 from raftd.objects.state.state import Attribute, State
 
 
 class WatchedAttributes(dict[str, Any]):
     """The ``__dict__`` of a working copy. It notes the names that a method tries to remove."""
 
-    __slots__ = ("_invalidated", "_removed")
+    __slots__ = ("_removed", "_sought")
 
     def __init__(self, scope: Scope) -> None:
-        self._invalidated, self._removed = scope.invalidated, scope.removed
+        self._sought, self._removed = scope.sought, scope.removed
 
     def pop(self, name: str, /, *default: Any) -> Any:
-        self._invalidated.add(name)
         self._removed.add(name)
         return super().pop(name, *default)
 
     def __delitem__(self, name: str) -> None:
-        self._invalidated.add(name)
         self._removed.add(name)
         super().__delitem__(name)
 
     def __contains__(self, name: Any) -> bool:
         # The method would go on to delete a value that it found, but it finds none of a read.
-        self._invalidated.add(name)
+        self._sought.add(name)
         return super().__contains__(name)
 
 
@@ -56,8 +55,20 @@ def is_from_read(state: State, path: str, name: str, value: Any) -> bool:
 
 def survives_reset(state: State, key: Attribute, value: Any) -> bool:
     """Return whether a private cached property without a row keeps its value in a reset."""
-    is_early = state.initial is None or key in state.initial_caches
-    return key not in state.removed_caches and (is_early or is_resource(value))
+    return key not in state.removed_caches and not is_from_read(state, *key, value)
+
+
+def of_replaced(state: State, path: str) -> list[str]:
+    """Return the cached data, such as zones, that may be from an earlier object at a path."""
+    instance = state.objects[path]
+    declared, own = layout(type(instance)), dict_of(instance)
+    if state.initial is None or not has_been(state, path, instance._raftd_marker):
+        return []
+    return [
+        name
+        for name in declared.caches - declared.local - state.tables[path].rows.keys()
+        if (path, name) not in state.initial_caches and not is_resource(own.get(name))
+    ]
 
 
 def left_by_reads(state: State) -> list[Attribute]:

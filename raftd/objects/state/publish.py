@@ -28,7 +28,7 @@ from raftd.objects.state.base import (
     layout,
     removal,
 )
-from raftd.objects.state.caches import left_by_reads, survives_reset, whole
+from raftd.objects.state.caches import left_by_reads, of_replaced, survives_reset, whole
 from raftd.objects.state.history import RowChange
 from raftd.objects.state.private import class_values
 from raftd.objects.state.shapes import is_record
@@ -46,6 +46,7 @@ def commit(transaction: ObjectTransaction, drafts: Drafts, *, announce: bool = T
         announce: Record the changes for watchers, under the transaction's revision.
     """
     state = transaction.state
+    state.removed_caches.update(transaction.removed_caches)
     if not drafts and not transaction.written:
         with state.lock:
             _note_used_caches(transaction)
@@ -356,6 +357,8 @@ class _Update:
                 self._set(instance, name)
         for name in layout(type(instance)).caches - rows.keys():
             self.reset(path, name)
+        for name in of_replaced(state, path):
+            self._set(instance, name)
         for name in rows:
             self.attribute(path, name)
         self.order(path)

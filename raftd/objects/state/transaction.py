@@ -59,6 +59,7 @@ class ObjectTransaction:
         # The same for those that the call has reset, where no row shows it. A read may have put a
         # value into the program's object.
         self.stale: list[tuple[str, str]] = []
+        self.removed_caches: list[tuple[str, str]] = []  # See `State.removed_caches`.
         # The path of each working copy, and the names that the method has fetched and assigned.
         self.used: list[tuple[str, set[str], set[str]]] = []
         self.copies: dict[str, Stateful] = {}  # The working copies, by path.

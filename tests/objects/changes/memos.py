@@ -8,7 +8,7 @@ from itertools import product
 from unittest.mock import patch
 
 from raftd.objects.state import absorb, access
-from tests.objects.changes.cluster import Cluster, Wrong
+from tests.objects.changes.cluster import Cluster, Program, Wrong
 
 _SOURCE = """
 import fractions, pathlib, re, threading, types, zoneinfo, raftd
@@ -92,8 +92,8 @@ def compare_cached(value, removal, result, way):
         with patch.object(absorb, "_warn_of_removal", create=True) as warning:
             found = {cluster.call(first, "move", text)}
         if not second.is_up:
-            if warning.called and value == "Client" and not removal.startswith("del"):
-                return
+            if warning.called != (removal.startswith("if") and value != "str"):
+                raise Wrong("only a conditional removal needs a warning")
             second.install(first.checkpoint())
             second.is_up = True
         found |= {cluster.call(first, "use"), first.root.look(), second.root.look()}
@@ -101,9 +101,65 @@ def compare_cached(value, removal, result, way):
             raise Wrong(f"the cached value is outdated: {found}")
 
 
+_KEPT_SOURCE = """
+import functools, threading, zoneinfo, raftd
+class Part(raftd.Replicated, local={local}):
+    _value = functools.cached_property(lambda self: {value})
+    @raftd.replicated
+    def run(self): {statement}
+class Root(raftd.Replicated):
+    def __init__(self): self.part = Part()
+    @raftd.replicated
+    def renew(self): self.part = Part()
+"""
+_ZONE = "zoneinfo.ZoneInfo.no_cache('UTC')"  # A path is shared only before Python 3.13.
+_STATEMENTS = {
+    "nothing": "pass",
+    "use": "self._value",
+    "lookup": "'_value' in vars(self)",
+    "other": "vars(self).pop('_other', None)",
+    "pop": "vars(self).pop('_value', None)",
+    "replacement": "pass",
+}
+KEPT_CASES = list(
+    product((_ZONE, "threading.Lock()", "lambda: 0"), _STATEMENTS, ("private", "local"))
+)
+
+
+def compare_kept(value, action, place):
+    """A snapshot resets the same values as its call does, although its sender has cached none."""
+    local = ["_value"] * (place == "local")
+    cluster = Cluster(_KEPT_SOURCE.format(value=value, statement=_STATEMENTS[action], local=local))
+    sender, *others = cluster.nodes
+    before = [node.root.part._value for node in others]
+    others[0].is_up = False
+    cluster.call(sender, "renew" if action == "replacement" else "part.run")
+    others[0].install(sender.checkpoint())
+    is_due = action == "pop" or (action, value, place) == ("replacement", _ZONE, "private")
+    for node, former in zip(others, before, strict=True):
+        if (node.root.part._value is former) == is_due:
+            raise Wrong("the value is outdated" if is_due else "the value is lost")
+
+
+def compare_prefilled():
+    """A later release fills a property in ``__init__``, which earlier calls have removed."""
+    source = _KEPT_SOURCE.format(value="1", statement=_STATEMENTS["pop"], local=[])
+    cluster = Cluster(source)
+    cluster.call(cluster.nodes[0], "part.run")
+    for node in cluster.nodes:
+        node.start(
+            Program(source + "Part.__init__ = lambda s: s._value and None"), node.checkpoint()
+        )
+    assert node.root.part._value == 1
+    cluster.call(node, "part.run")
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for case in CASES:
         yield "a memo of {} is filled by a {}, and invalidated by {}.".format(*case), compare, case
+    yield "a removed cache is filled at the start.", compare_prefilled, ()
+    for case in KEPT_CASES:
+        yield "a cached {} meets a call with {}; {}.".format(*case), compare_kept, case
     for case in CACHED_CASES:
         yield "a cached {} is removed by {}, with {}; {}.".format(*case), compare_cached, case
