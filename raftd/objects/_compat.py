@@ -8,7 +8,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
 
-from raftd.objects.apply.machine import machine_of
+from raftd.objects.apply.machine import ObjectMachine, machine_of
 from raftd.objects.calling import delivery, watch
 from raftd.objects.calling.local import LocalLink, place_of
 from raftd.objects.format import codec, failures
@@ -66,7 +66,7 @@ class StateMachineMethods(Stateful):
     else:
         advance = StateMachine.advance
         changes = StateMachine.changes
-        digest = StateMachine.digest
+        digest = ObjectMachine.digest
         frees_space = StateMachine.frees_space
         make_room = StateMachine.make_room
         recorded = StateMachine.recorded

@@ -241,10 +241,14 @@ class StateMachine(Protocol):
 
         Reads everything; for tests and offline checks.
         """
-        digest = hashlib.sha256()
-        for key, value in reader.scan():
-            digest.update(b"%d %d " % (len(key), len(value)) + key + value)
-        return digest.digest()
+        return digest_of(reader.scan())
+
+
+def digest_of(records: Iterable[tuple[bytes, bytes]]) -> bytes:
+    digest = hashlib.sha256()
+    for key, value in records:
+        digest.update(b"%d %d " % (len(key), len(value)) + key + value)
+    return digest.digest()
 
 
 class LeaseHolder(StateMachine):

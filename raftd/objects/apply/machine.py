@@ -13,7 +13,12 @@ from raftd.objects.apply.abilities import Abilities
 from raftd.objects.apply.costs import Costs
 from raftd.objects.apply.executor import AppliedCommand, Executor
 from raftd.objects.apply.loader import Loader
-from raftd.objects.apply.persist import load_added, load_header, load_removed_caches
+from raftd.objects.apply.persist import (
+    digest_of_store,
+    load_added,
+    load_header,
+    load_removed_caches,
+)
 from raftd.objects.apply.queries import ASK_AGAIN, CHUNK, READ, Queries
 from raftd.objects.apply.version1 import RECORD_KEY, apply_call, first_record, tables_of
 from raftd.objects.calling.local import capture, place_of
@@ -325,6 +330,9 @@ class ObjectMachine(StateMachine):
             self._recent_commands.popitem(last=False)
 
     # --- reading ------------------------------------------------------------------------------
+
+    def digest(self, reader: Reader) -> bytes:
+        return digest_of_store(reader)
 
     def query(self, reader: Reader, request: bytes) -> bytes:
         """Run a read-only method; for any other request, return the whole state as JSON."""

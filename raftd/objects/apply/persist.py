@@ -30,7 +30,7 @@ from raftd.objects.state import shapes
 from raftd.objects.state.base import BUILT_IN, VIEWS
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.transaction import Drafts, ObjectTransaction
-from raftd.state_machine.interface import ApplyContext, CannotApply, Reader
+from raftd.state_machine.interface import ApplyContext, CannotApply, Reader, digest_of
 
 ROWS_START: Final = b"t"
 ROWS_END: Final = b"u"
@@ -82,6 +82,11 @@ def store_removed_cache(context: ApplyContext, key: Attribute) -> None:
 def load_removed_caches(reader: Reader) -> set[Attribute]:
     keys = (key for key, _ in reader.scan(_REMOVED_START, _REMOVED_END))
     return {key.removeprefix(_REMOVED_START).decode().rpartition(".")[::2] for key in keys}
+
+
+def digest_of_store(reader: Reader) -> bytes:
+    """Return a hash of the records that all members have."""
+    return digest_of(each for each in reader.scan() if not _REMOVED_START <= each[0] < _REMOVED_END)
 
 
 def store_rows(
