@@ -27,3 +27,8 @@ def test_a_snapshot_resets_only_invalidated_caches(case):
 
 def test_an_earlier_removal_spares_a_cache_of_init():
     memos.compare_prefilled()
+
+
+@pytest.mark.parametrize("function", memos.FUNCTIONS)
+def test_a_cached_function_acts_within_the_call_or_is_named(function):
+    memos.compare_function(function)

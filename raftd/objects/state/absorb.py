@@ -21,7 +21,7 @@ from raftd.objects.state.base import (
     class_at,
     layout,
 )
-from raftd.objects.state.caches import left_by_reads
+from raftd.objects.state.caches import is_early, left_by_reads
 from raftd.objects.state.private import Fingerprint, belongs_to_process
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
@@ -133,8 +133,7 @@ class _Collector:
         state, declared = self._state, layout(type(instance))
         for name in declared.caches - scope.assigned:
             key = scope.path, name
-            is_early = state.initial is None or key in state.initial_caches
-            if name[0] != "_" or (is_early and name not in declared.local):
+            if name[0] != "_" or (is_early(state, key) and name not in declared.local):
                 continue
             was_lent = scope.borrowed.pop(name, None) is not None
             if belongs_to_process(values.get(name)):

@@ -4,14 +4,17 @@ Each member has other reads, so a replicated method never sees such a value. The
 reads fill and use together are one cache, which is kept or reset as a whole.
 """
 
+import logging
+from functools import lru_cache
+from types import BuiltinMethodType, MethodType, MethodWrapperType
 from typing import Any
 
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import decode
-from raftd.objects.format.features import using_schemas
-from raftd.objects.state.base import Scope, dict_of, layout
+from raftd.objects.format.features import applying, using_schemas
+from raftd.objects.state.base import Scope, Stateful, dict_of, layout
 from raftd.objects.state.equality import are_equal
-from raftd.objects.state.private import belongs_to_process, is_resource, present
+from raftd.objects.state.private import belongs_to_process, is_resource, is_watched, present
 from raftd.objects.state.shapes import has_been
 from raftd.objects.state.state import Attribute, State
 
@@ -47,15 +50,40 @@ def note_initial_caches(state: State) -> None:
     }
 
 
-def is_from_read(state: State, path: str, name: str, value: Any) -> bool:
-    """Return whether a restart would leave empty a cached property that has no row."""
-    is_late = state.initial is not None and (path, name) not in state.initial_caches
-    return is_late and not belongs_to_process(value)
+def is_early(state: State, key: Attribute) -> bool:
+    """Return whether a cached property has had its value before the start."""
+    return state.initial is None or key in state.initial_caches
+
+
+def is_lent(state: State, key: Attribute, value: Any, where: str) -> bool:
+    """Return whether a call gets the value of a private cached property that has no row."""
+    if is_early(state, key):
+        return True
+    if not belongs_to_process(value):
+        return False
+    if not callable(value) or key[1] in layout(type(state.objects[key[0]])).local:
+        return True
+    is_method = type(value) in (MethodType, BuiltinMethodType, MethodWrapperType)
+    target = type(value.__self__ if is_method else None)
+    if not issubclass(target, Stateful):
+        _warn_of_function(where)
+    # A method such as ``self.names.append`` would act on this process's copy of the data.
+    return not (applying.features.ignores_caches and is_watched(target))
+
+
+@lru_cache(1024)
+def _warn_of_function(where: str) -> None:
+    logging.getLogger("raftd").warning(
+        "%s caches a function, which is taken to belong to this process; stored data that it has"
+        " captured is a copy, so it may be outdated, and members may differ if a call uses it;"
+        " make it a method or a plain property, or name it in local= if it has captured none",
+        where,
+    )
 
 
 def survives_reset(state: State, key: Attribute, value: Any) -> bool:
     """Return whether a private cached property without a row keeps its value in a reset."""
-    return key not in state.removed_caches and not is_from_read(state, *key, value)
+    return key not in state.removed_caches and (is_early(state, key) or belongs_to_process(value))
 
 
 def of_replaced(state: State, path: str) -> list[str]:

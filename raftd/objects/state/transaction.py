@@ -160,8 +160,8 @@ class ObjectTransaction:
             own = {name: untraced[0]} if untraced else {}
         if name[:1] != "_" or name not in own or self.row(join(scope.path, name)) is not None:
             return
-        if name in layout(type(original)).caches and caches.is_from_read(
-            self.state, scope.path, name, own[name]
+        if name in layout(type(original)).caches and not caches.is_lent(
+            self.state, (scope.path, name), own[name], self.where(join(scope.path, name))
         ):
             return
         if name in layout(type(original)).local:

@@ -7,7 +7,7 @@ says that members may differ, and its remedies work.
 from itertools import product
 from unittest.mock import patch
 
-from raftd.objects.state import absorb, access
+from raftd.objects.state import absorb, access, caches
 from tests.objects.changes.cluster import Cluster, Program, Wrong
 
 _SOURCE = """
@@ -99,6 +99,8 @@ def compare_cached(value, removal, result, way):
         found |= {cluster.call(first, "use"), first.root.look(), second.root.look()}
         if found != {text}:
             raise Wrong(f"the cached value is outdated: {found}")
+        if len({node.machine.digest(node._applier.reader) for node in cluster.nodes}) > 1:
+            raise Wrong("the hashes of the stores differ")
 
 
 _KEPT_SOURCE = """
@@ -154,11 +156,56 @@ def compare_prefilled():
     cluster.call(node, "part.run")
 
 
+_FUNCTION_SOURCE = """
+import collections, functools, raftd
+class Root(raftd.Replicated):
+    def __init__(self):
+        self.names, self.tags, self.counts = [], set(), collections.Counter()
+        self.inner = dict(names=[])
+    def add(self, name): self.names.append(name)
+    _add = functools.cached_property(lambda self: {function})
+    @raftd.replicated
+    def run(self, name):
+        self._add(name)
+        return sorted([*self.names, *self.tags, *self.counts, *self.inner["names"]])
+"""
+_CAPTURING = (
+    "functools.partial(list.append, self.names)",
+    "lambda name, names=self.names: names.append(name)",
+)
+FUNCTIONS = (
+    "self.names.append",
+    "self.names.__iadd__",
+    "self.tags.add",
+    "self.counts.update",
+    "self.inner['names'].append",
+    "self.add",
+    "lambda name: self.names.append(name)",
+    *_CAPTURING,
+)
+
+
+def compare_function(function):
+    """One member has cached a function that changes stored data, and calls use it."""
+    cluster = Cluster(_FUNCTION_SOURCE.format(function=function))
+    node = cluster.nodes[0]
+    assert callable(node.root._add)
+    with patch.object(caches, "_warn_of_function") as warning:
+        try:
+            if [cluster.call(node, "run", name) for name in "ab"] != [["a"], ["a", "b"]]:
+                raise Wrong("a change is lost")
+        except Wrong:
+            if not (function in _CAPTURING and warning.called):
+                raise
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for case in CASES:
         yield "a memo of {} is filled by a {}, and invalidated by {}.".format(*case), compare, case
     yield "a removed cache is filled at the start.", compare_prefilled, ()
+    for function in FUNCTIONS:
+        yield f"calls use a cached {function}.", compare_function, (function,)
     for case in KEPT_CASES:
         yield "a cached {} meets a call with {}; {}.".format(*case), compare_kept, case
     for case in CACHED_CASES:
