@@ -32,7 +32,7 @@ from raftd.objects.format.tables import DELETED, OBJECT, Draft
 from raftd.objects.state.aliases import note_aliases
 from raftd.objects.state.base import VIEWS, Stateful, attributes_of
 from raftd.objects.state.caches import note_initial_caches
-from raftd.objects.state.captured import forget_unused, note_replaced
+from raftd.objects.state.captured import forget_unused, note_replaced, warn_of_unseen
 from raftd.objects.state.private import note_initial_private
 from raftd.objects.state.publish import empty_caches, replace
 from raftd.objects.state.shapes import SHAPES
@@ -125,6 +125,7 @@ class ObjectMachine(StateMachine):
             note_initial_private(state)
             note_initial_caches(state)
             note_aliases(state)
+            warn_of_unseen(state)
             for path, instance in state.objects.items():
                 for name in state.tables[path].rows:
                     note_replaced(state, join(path, name), attributes_of(instance).get(name))

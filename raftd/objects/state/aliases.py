@@ -28,7 +28,7 @@ def note_aliases(state: State) -> None:
     """Group the attributes of a state, when a node first starts, with all that are known."""
     with _lock:
         own = _holders[state] = {}
-        for key in _unstored(state):
+        for key in unstored(state):
             value = _value_for_calls(state, key)
             alias, parts = _Alias(weakref.ref(state), key, id(value)), private.mutable_parts(value)
             for holder, known in list(_holders.items()) if parts else ():
@@ -39,7 +39,8 @@ def note_aliases(state: State) -> None:
             own.update(dict.fromkeys(parts, alias))
 
 
-def _unstored(state: State) -> Iterator[Attribute]:
+def unstored(state: State) -> Iterator[Attribute]:
+    """Yield the attributes of which a call gets a copy."""
     for path, instance in state.objects.items():
         kind: type = type(instance)
         names = {*attributes_of(instance), *private.class_values(kind)}

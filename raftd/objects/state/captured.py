@@ -3,6 +3,8 @@
 A callback or a helper may still hold such an original. Once a call gets something that is shared
 with the process, all originals that this leads to are compared at the end of the call. The result
 of the call never depends on that: the change may be that of a thread or callback of one member.
+
+Captured private data and memoized methods are not compared; a starting node names them.
 """
 
 import gc
@@ -10,14 +12,15 @@ import logging
 import sys
 import weakref
 from collections.abc import Iterable
-from functools import lru_cache
+from functools import _lru_cache_wrapper, lru_cache
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final
 
 from raftd.objects.format import classes
+from raftd.objects.format.calls import join
 from raftd.objects.format.codec import text_of
 from raftd.objects.format.features import OUTSIDE, using
-from raftd.objects.state import private
+from raftd.objects.state import aliases, private
 from raftd.objects.state.base import Stateful
 from raftd.objects.state.state import State
 
@@ -73,6 +76,46 @@ def _ends_search(kind: type) -> bool:
     package = str(kind.__module__).partition(".")[0]
     is_known = package == "raftd" or package in private.SHARED_PACKAGES
     return is_known or issubclass(kind, (type, ModuleType, FrameType, Stateful))
+
+
+def warn_of_unseen(state: State) -> None:
+    """Name the callbacks that have captured private data, and the memoized methods."""
+    values = {
+        f"{type(state.objects['']).__name__}.{join(path, name)}": value
+        for path, name in sorted(aliases.unstored(state))
+        for value in private.present(state.objects[path], name)
+    }
+    reached = {}
+    for where, value in values.items():
+        parts = private.reachable(value, private.inner_values).values()
+        if shared := list(filter(private.belongs_to_process, parts)):
+            reached[where] = private.reachable(shared, _held)
+        memos = [each for each in shared if type(each) is _lru_cache_wrapper]
+        if any(issubclass(type(one), Stateful) for one in private.reachable(memos, _held).values()):
+            _warn_of_memo(where)
+    for owner, value in values.items() if reached else ():
+        ids = private.mutable_parts(value).keys()
+        for where in (where for where, found in reached.items() if ids & found.keys()):
+            _log.warning(
+                "%s has captured %s or a part of it, so it misses the changes of calls, and its own"
+                " are not stored; let it reach that data through a method of the object, or name"
+                " the data in local= of the class if it belongs to this process",
+                where,
+                owner,
+            )
+    for kind in {base for each in state.objects.values() for base in type(each).__mro__}:
+        for name, member in list(vars(kind).items()):
+            if type(member.fget if type(member) is property else member) is _lru_cache_wrapper:
+                _warn_of_memo(f"{kind.__name__}.{name}")
+
+
+def _warn_of_memo(where: str) -> None:
+    _log.warning(
+        "%s has an lru_cache, which neither a snapshot nor a failed call resets; if it depends on"
+        " stored data, reads may be wrong, so memoize a function of its arguments alone, or let a"
+        " read-only method fill a private dict",
+        where,
+    )
 
 
 class Originals:

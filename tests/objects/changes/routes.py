@@ -6,7 +6,7 @@ from itertools import product
 from unittest.mock import patch
 
 from raftd.objects.state.runner import run_read
-from tests.objects.changes.cluster import Cluster, Program, Wrong
+from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Node, Program, Wrong
 
 _SOURCE = """
 import array, collections, copy, dataclasses, enum, functools, types, weakref
@@ -91,6 +91,22 @@ _CAPTORS = (
     ("self._other = Helper(x); self._it = weakref.ref(self._other)", "self._it().run()"),
     ("Helper(x).run", "try: self._it()\n        except TypeError: pass"),
 )
+_PRIVATE_CAPTORS = (
+    *(holder for holder, _ in _CAPTORS[1:] if "_other" not in holder),
+    "x.__setattr__",
+    "functools.partial(change, x)",
+)
+# A statement of ``__init__``, and whether the cache may hold stored data.
+_MEMOIZED = {
+    "self._it = functools.lru_cache(self.show)": True,
+    "self._it = {'a': functools.cache(lambda: self.show())}": True,
+    "Root.it = functools.cache(Root.show)": True,
+    "Root.it = property(functools.lru_cache(1)(Root.show))": True,
+    "Part.it = functools.cache(Root.show); self.part = Part(0)": True,
+    "Root.it = staticmethod(functools.cache(change))": False,
+    "self._it = functools.cache(change)": False,
+    "self._it = self.show": False,
+}
 _FETCHES = (
     "change(self._it)",
     "change(vars(self)['_it'])",
@@ -173,6 +189,27 @@ def _captured(value, store, captor):
         node.start(node.program, node.checkpoint())
 
 
+def _warnings_at_start(source):
+    with patch.object(logging.getLogger("raftd"), "warning") as warning:
+        Node(Program(source), CLUSTER_VERSION)
+    return "".join(text % tuple(args) for (text, *args), _ in warning.call_args_list)
+
+
+def _captured_private(value, store, captor):
+    """A warning names both attributes, unless one is declared to belong to the process."""
+    source = _source(f"x = {value[0]}; self._data = {store}; self._it = {captor}", "pass")
+    for local in ([], ["_data"], ["_it"]):
+        declared = source.replace("Root(raftd.Replicated", f"Root(raftd.Replicated, local={local}")
+        if ("Root._it has captured Root._data" in _warnings_at_start(declared)) == bool(local):
+            raise Wrong(f"the warning does not fit local={local}")
+
+
+def _memoized(statement):
+    """A warning names a memoized function if it can reach the object."""
+    if ("lru_cache" in _warnings_at_start(_source(statement, "pass"))) != _MEMOIZED[statement]:
+        raise Wrong("the warning is missing" if _MEMOIZED[statement] else "the warning is wrong")
+
+
 def _read(value, fetch, sharer, way):
     init = f"x = self._it = {value[0]}; {sharer[0]}"
     cluster = Cluster(_source(init, fetch, f"self._it, {sharer[1]}", value[1]))
@@ -223,6 +260,8 @@ def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for name, function, choices in (
         ("a captured value", _captured, (_STORABLE, _STORES, _CAPTORS)),
+        ("a captured private value", _captured_private, (_STORABLE, _STORES[:2], _PRIVATE_CAPTORS)),
+        ("a memoized method", _memoized, (_MEMOIZED,)),
         ("a trace", _read, (_STORABLE + _UNDECLARED, _FETCHES, _SHARERS, _WAYS)),
         ("a cache", _cached, (_CACHES, _EMPTYINGS)),
         ("a cache", _cached, (_CACHES[:3], ["self.part = Part(part.n)"])),
