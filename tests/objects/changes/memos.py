@@ -7,7 +7,6 @@ says that members may differ, and its remedies work.
 from itertools import product
 from unittest.mock import patch
 
-from raftd.objects.state import absorb, access, caches
 from tests.objects.changes.cluster import Cluster, Program, Wrong
 
 _SOURCE = """
@@ -40,7 +39,7 @@ def compare(value, author, way):
     cluster = Cluster(_SOURCE.format(value=value, local=local, statement=statement))
     node = cluster.nodes[0]
     node.program.enter()
-    with patch.object(access, "_warn_of_trace") as warning:
+    with patch("raftd.objects.state.access._warn_of_trace") as warning:
         node.root.look(1) if author == "read" else setattr(node.root, "option", 1)
     if not (value in _OF_PROCESS and warning.called and way == "clear"):
         cluster.call(node, "run")
@@ -89,7 +88,7 @@ def compare_cached(value, removal, result, way):
     for text in ("GMT", "UTC"):
         first.root.look(), second.root.look()
         second.is_up = way != "snapshot"
-        with patch.object(absorb, "_warn_of_removal", create=True) as warning:
+        with patch("raftd.objects.state.absorb._warn_of_removal") as warning:
             found = {cluster.call(first, "move", text)}
         if not second.is_up:
             if warning.called != (removal.startswith("if") and value != "str"):
@@ -190,7 +189,7 @@ def compare_function(function):
     cluster = Cluster(_FUNCTION_SOURCE.format(function=function))
     node = cluster.nodes[0]
     assert callable(node.root._add)
-    with patch.object(caches, "_warn_of_function") as warning:
+    with patch("raftd.objects.state.caches._warn_of_function") as warning:
         try:
             if [cluster.call(node, "run", name) for name in "ab"] != [["a"], ["a", "b"]]:
                 raise Wrong("a change is lost")
