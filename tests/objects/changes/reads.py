@@ -129,6 +129,12 @@ def _routes(names, attribute):
     return found
 
 
+def _is_held(routes, route):
+    """Return whether a variable holds the container at a route, or a part of it."""
+    parts = {id(value) for each, value in routes.items() if each.startswith(route)}
+    return any(id(value) in parts for each, value in routes.items() if "[" not in each)
+
+
 def _statements(chance, model, attribute, has_two_routes):
     names, lines = {"self": model}, []
     model._kept = None  # The manual excludes changes through an alias that an earlier read made.
@@ -144,6 +150,8 @@ def _statements(chance, model, attribute, has_two_routes):
         if has_two_routes and any(each in text for each in _NEED_ONE_ROUTE):
             continue
         if any(each in text for each in _COPIES) and any("[" in each for each in routes):
+            has_two_routes = True
+        if "heappop" in text and _is_held(routes, f"{route}[0]"):
             has_two_routes = True
         words = {
             "X": route,
