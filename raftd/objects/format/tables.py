@@ -5,7 +5,7 @@ for the one in that attribute. Each collection has a table of its items, such as
 attribute's row is its value as JSON, or a marker, which begins with ``@``.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from copy import copy
 from struct import Struct
 from typing import Any, Final, NoReturn
@@ -21,6 +21,9 @@ DELETED: Final = b"@deleted"
 
 STAMP: Final = Struct(">QI")
 """Begins each row of a dict: the revision of its insertion and a count, which give the order."""
+
+_Order = Callable[[dict[str, bytes]], Iterator[str]]
+"""``iter`` or ``reversed``."""
 
 
 class Table:
@@ -47,7 +50,17 @@ class Table:
 class Draft:
     """A table with the changes of one call on top."""
 
-    __slots__ = ("added", "base", "cleared", "first", "size", "writes")
+    __slots__ = (
+        "__weakref__",
+        "_ends",
+        "_sharers",
+        "added",
+        "base",
+        "cleared",
+        "first",
+        "size",
+        "writes",
+    )
 
     def __init__(self, base: Table) -> None:
         self.base = base
@@ -56,11 +69,15 @@ class Draft:
         self.size = len(base.rows)
         self.writes: dict[str, bytes | None] = {}  # None: the row is deleted.
         self.added: dict[str, None] = {}  # Keys that come after those of the base, in order.
+        self._ends: dict[_Order, tuple[str | None, Iterator[str]]] = {}
+        self._sharers: WeakSet[Draft] | None = None  # Copies with the same `writes` and `added`.
 
     def get(self, key: str) -> bytes | None:
         return self.writes[key] if key in self.writes else self.base.rows.get(key)
 
     def put(self, key: str, row: bytes) -> None:
+        if self._sharers:
+            self._unshare()
         before = self.get(key)
         if before is None:
             self.added[key] = None
@@ -71,6 +88,8 @@ class Draft:
     def delete(self, key: str) -> None:
         if self.get(key) is None:
             return
+        if self._sharers:
+            self._unshare()
         self.added.pop(key, None)
         self.size -= 1
         if key in self.base.rows:
@@ -82,30 +101,57 @@ class Draft:
         if self.base.rows:
             self.cleared, self.base = True, Table()
         self.first = self.size = 0
-        self.writes, self.added = {}, {}
+        self.writes, self.added, self._ends = {}, {}, {}
 
     def __iter__(self) -> Iterator[str]:
-        for key in self.base.rows:
-            if key not in self.writes or not (self.writes[key] is None or key in self.added):
-                yield key
+        yield from self._kept(iter)
         yield from list(self.added)
 
     def __reversed__(self) -> Iterator[str]:
         yield from reversed(list(self.added))
-        for key in reversed(self.base.rows):
-            if key not in self.writes or not (self.writes[key] is None or key in self.added):
+        yield from self._kept(reversed)
+
+    def _kept(self, order: _Order) -> Iterator[str]:
+        """Yield the keys of the base that are still in their place."""
+        rows, end = self.base.rows, self._end(order)
+        if end is not None:
+            yield end
+        for key in order(rows):
+            if key is not end and (key not in self.writes or self._is_kept(key)):
                 yield key
 
+    def _is_kept(self, key: str) -> bool:
+        return self.writes.get(key, b"") is not None and key not in self.added
+
+    def _end(self, order: _Order) -> str | None:
+        """Return the first of those keys; None if there is none, or nothing has changed.
+
+        The search goes on where the last one has ended, or a loop of removals would be quadratic.
+        """
+        if not self.writes:
+            return None
+        key, rest = self._ends.get(order) or (None, order(self.base.rows))
+        if key is None or not self._is_kept(key):
+            key = next(filter(self._is_kept, rest), None)
+            self._ends[order] = key, rest
+        return key
+
     def copy(self) -> "Draft":
-        """Return a draft that the later changes of this one do not reach."""
+        """Return a draft for reading, which the later changes of this one do not reach."""
         other = copy(self)
-        other.writes, other.added = self.writes.copy(), self.added.copy()
+        other._ends = {iter: (self._end(iter), iter(()))}
+        self._sharers = self._sharers or WeakSet()
+        self._sharers.add(other)
         return other
+
+    def _unshare(self) -> None:
+        self.writes, self.added, self._sharers = self.writes.copy(), self.added.copy(), None
 
     def commit(self) -> Table:
         """Apply the changes to the base, and return it."""
         table = self.base
         table.before_change()
+        self._ends.clear()
         rows = table.rows
         for key, row in self.writes.items():
             if row is None or key in self.added:
