@@ -24,8 +24,6 @@ T = TypeVar("T")
 _RELOADER_SECONDS: Final = 0.05
 """Half the time that uvicorn takes to stop after its last request."""
 
-_RELOADER_ABSENT_SECONDS: Final = 0.5
-
 
 class BlockingNode(ClientMethods):
     """A `Node` for programs with threads: its event loop runs in a thread of its own.
@@ -117,9 +115,8 @@ class BlockingNode(ClientMethods):
 
     def _serve_reloader(self) -> None:
         """Be ready for the next reload, in the child, and hand the node over, in the parent."""
-        node, seconds = self._node, _RELOADER_ABSENT_SECONDS
+        node = self._node
         if reloaders.is_loaded() and node._access.is_runnable:
-            seconds = _RELOADER_SECONDS
             # uvicorn's child dies of its signal without closing the node. Calls whose effects are
             # not stored yet would be applied again, by the edited methods.
             node._running().save_state()
@@ -128,7 +125,8 @@ class BlockingNode(ClientMethods):
                 self._handed_over = True
                 threading.Thread(target=self.close, name="raftd handover", daemon=True).start()
                 return
-        asyncio.get_running_loop().call_later(seconds, self._serve_reloader)
+        # Just as often without a reloader: a program may import it after the start.
+        asyncio.get_running_loop().call_later(_RELOADER_SECONDS, self._serve_reloader)
 
     def _forked(self) -> None:
         if self._thread is not None:

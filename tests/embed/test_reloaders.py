@@ -166,6 +166,25 @@ def test_an_edited_method_takes_effect_and_earlier_calls_keep_their_results(
     assert "Traceback" not in program.output()
 
 
+def test_calls_are_stored_in_time_if_the_server_is_imported_after_the_start(short_dir):
+    text = """
+import signal, threading
+node.start()
+sys.modules["uvicorn.supervisors.basereload"] = sys
+print("total", shop.sell(), flush=True)
+# The node's own timers run in order, however busy the machine is.
+loop = node._node._running().loop
+loop.call_soon_threadsafe(loop.call_later, 0.06, os.kill, os.getpid(), signal.SIGKILL)
+threading.Event().wait()
+"""
+    program = Program(short_dir, text, "BlockingNode")
+    for price, total in ((1, 1), (10, 11)):
+        program.write(price)
+        with program.running("app.py") as process:
+            os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+        assert f"total {total}" in program.output().splitlines()
+
+
 @pytest.mark.long
 def test_a_parent_keeps_a_node_that_no_child_starts(short_dir):
     program = Program(short_dir, ASGI, "SharedNode")
