@@ -21,3 +21,8 @@ def test_a_warning_names_captured_private_data(trial, arguments):
 @_trials("a memoized method")
 def test_a_warning_names_a_memoized_method(trial, arguments):
     trial(*arguments)
+
+
+@_trials("a search at the start")
+def test_the_search_neither_delays_nor_prevents_a_start(trial, arguments):
+    trial(*arguments)

@@ -11,7 +11,7 @@ import gc
 import logging
 import sys
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import _lru_cache_wrapper, lru_cache
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final
@@ -26,6 +26,9 @@ from raftd.objects.state.state import State
 
 _HOLDERS_MAX: Final = 1024
 """Number of shared objects for which the search for originals is remembered."""
+
+_Reached = dict[int, tuple[str, Any]]
+"""By id: the first attribute that leads to an object, and that object."""
 
 _log = logging.getLogger("raftd")
 
@@ -73,9 +76,19 @@ def _held(value: Any) -> Iterable[Any]:
 
 @lru_cache(1024)
 def _ends_search(kind: type) -> bool:
-    package = str(kind.__module__).partition(".")[0]
+    package = private.package_of(kind)
     is_known = package == "raftd" or package in private.SHARED_PACKAGES
     return is_known or issubclass(kind, (type, ModuleType, FrameType, Stateful))
+
+
+def _search(
+    where: str, first: Any, following: Callable[[Any], Iterable[Any]], known: _Reached
+) -> Iterable[Any]:
+    """Note and return what a value leads to; many callbacks may lead to one large application."""
+    found = private.reachable(first, lambda each: () if id(each) in known else following(each))
+    for key, part in found.items():
+        known.setdefault(key, (where, part))
+    return found.values()
 
 
 def warn_of_unseen(state: State) -> None:
@@ -85,24 +98,25 @@ def warn_of_unseen(state: State) -> None:
         for path, name in sorted(aliases.unstored(state))
         for value in private.present(state.objects[path], name)
     }
-    reached = {}
+    captured: _Reached = {}
+    memoized: _Reached = {}
+    data: _Reached = {}
     for where, value in values.items():
-        parts = private.reachable(value, private.inner_values).values()
-        if shared := list(filter(private.belongs_to_process, parts)):
-            reached[where] = private.reachable(shared, _held)
+        parts = _search(where, value, private.inner_values, data)
+        shared = list(filter(private.belongs_to_process, parts))
+        _search(where, shared, _held, captured)
         memos = [each for each in shared if type(each) is _lru_cache_wrapper]
-        if any(issubclass(type(one), Stateful) for one in private.reachable(memos, _held).values()):
+        if any(issubclass(type(one), Stateful) for one in _search(where, memos, _held, memoized)):
             _warn_of_memo(where)
-    for owner, value in values.items() if reached else ():
-        ids = private.mutable_parts(value).keys()
-        for where in (where for where, found in reached.items() if ids & found.keys()):
-            _log.warning(
-                "%s has captured %s or a part of it, so it misses the changes of calls, and its own"
-                " are not stored; let it reach that data through a method of the object, or name"
-                " the data in local= of the class if it belongs to this process",
-                where,
-                owner,
-            )
+    both = (key for key in data.keys() & captured.keys() if private.is_mutable(data[key][1]))
+    for where, owner in sorted({(captured[key][0], data[key][0]) for key in both}):
+        _log.warning(
+            "%s has captured %s or a part of it, so it misses the changes of calls, and its own"
+            " are not stored; let it reach that data through a method of the object, or name"
+            " the data in local= of the class if it belongs to this process",
+            where,
+            owner,
+        )
     for kind in {base for each in state.objects.values() for base in type(each).__mro__}:
         for name, member in list(vars(kind).items()):
             if type(member.fget if type(member) is property else member) is _lru_cache_wrapper:

@@ -80,8 +80,13 @@ def warn_of_guess(where: str, why: str) -> None:
     )
 
 
+def package_of(kind: type) -> str:
+    """The class of a proxy may have a descriptor as its ``__module__``, and one in C none."""
+    return str(getattr(kind, "__module__", "")).partition(".")[0]
+
+
 def warn_if_guessed(where: str, kind: type) -> None:
-    package = kind.__module__.partition(".")[0]
+    package = package_of(kind)
     is_known = package in sys.stdlib_module_names or package in {*SHARED_PACKAGES, "raftd"}
     if not is_known and not issubclass(kind, (enum.Enum, type)):
         warn_of_guess(where, f"holds a {kind.__name__}")
@@ -96,7 +101,7 @@ def _is_shared(kind: type) -> bool:
         return False
     names = {name for base in kind.__mro__ for name in vars(base)}
     return (
-        any(base.__module__.partition(".")[0] in SHARED_PACKAGES for base in kind.__mro__)
+        any(package_of(base) in SHARED_PACKAGES for base in kind.__mro__)
         or any(names.issuperset(protocol) for protocol in _SHARED_PROTOCOLS)
         or ("__del__" in names and "__next__" not in names)  # A copy would release what it holds.
     )
@@ -201,8 +206,12 @@ def is_watched(kind: Any) -> bool:
 
 def mutable_parts(value: Any) -> dict[int, Any]:
     """Return the parts of a value that can be changed in place, by their ids; outer ones first."""
-    kinds: Any = ((key, part, type(part)) for key, part in reachable(value, inner_values).items())
-    return {k: part for k, part, kind in kinds if is_data(kind) and kind not in (tuple, frozenset)}
+    return {key: part for key, part in reachable(value, inner_values).items() if is_mutable(part)}
+
+
+def is_mutable(part: Any) -> bool:
+    kind: Any = type(part)
+    return is_data(kind) and kind not in (tuple, frozenset)
 
 
 def repeated_parts(value: Any) -> list[Any]:

@@ -1,5 +1,6 @@
 """Each kind of value, by each route: captured, changed by a read, or without its class."""
 
+import gc
 import logging
 from contextlib import suppress
 from itertools import product
@@ -107,6 +108,8 @@ _MEMOIZED = {
     "self._it = functools.cache(change)": False,
     "self._it = self.show": False,
 }
+_CALLBACKS = ("Helper(x).run", "functools.cache(lambda: x)")
+_PROXY_HOLDERS = ("self._it = x", "self._it = [Plain(x)]", "self._it = lambda: x")
 _FETCHES = (
     "change(self._it)",
     "change(vars(self)['_it'])",
@@ -210,6 +213,29 @@ def _memoized(statement):
         raise Wrong("the warning is missing" if _MEMOIZED[statement] else "the warning is wrong")
 
 
+def _shared_by_callbacks(captor):
+    """Data that many callbacks lead to is searched once."""
+
+    def calls(holders):
+        init = (
+            "x = [[n] for n in range(300)]; vars(self).update("
+            f"{{f'_it{{n}}': {captor} for n in range({holders})}})"
+        )
+        with patch("gc.get_referents", wraps=gc.get_referents) as search:
+            _warnings_at_start(_source(init, "pass"))
+        return search.call_count
+
+    if calls(10) > 2 * calls(1):
+        raise Wrong("the start searches the same data for each callback")
+
+
+def _odd_module(module, holder):
+    """The class of a proxy, as of Celery or zope.interface, has no string as its module."""
+    init = f"x = type('Proxy', (), dict(__module__={module}, __call__=id))(); {holder}"
+    cluster = Cluster(_source(init, "pass"))
+    cluster.call(cluster.nodes[0], "run")
+
+
 def _read(value, fetch, sharer, way):
     init = f"x = self._it = {value[0]}; {sharer[0]}"
     cluster = Cluster(_source(init, fetch, f"self._it, {sharer[1]}", value[1]))
@@ -262,6 +288,8 @@ def trials():
         ("a captured value", _captured, (_STORABLE, _STORES, _CAPTORS)),
         ("a captured private value", _captured_private, (_STORABLE, _STORES[:2], _PRIVATE_CAPTORS)),
         ("a memoized method", _memoized, (_MEMOIZED,)),
+        ("a search at the start", _shared_by_callbacks, (_CALLBACKS,)),
+        ("a search at the start", _odd_module, (("None", "property()"), _PROXY_HOLDERS)),
         ("a trace", _read, (_STORABLE + _UNDECLARED, _FETCHES, _SHARERS, _WAYS)),
         ("a cache", _cached, (_CACHES, _EMPTYINGS)),
         ("a cache", _cached, (_CACHES[:3], ["self.part = Part(part.n)"])),
