@@ -72,7 +72,7 @@ def apply_sets(
         return 0, checksum
     with state.lock:
         table.before_change()
-        rows.update(written)
+        table.rows.update(written)
         state.history.extend(commits)
     state.wake()
     return len(changed), store_rows(context, path, changed, checksum)

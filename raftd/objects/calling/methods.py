@@ -484,8 +484,7 @@ def iterate(collection: Any, part: Part, whole: Callable[[Any], Iterable[Any]]) 
         collection = applying.transaction.for_callback(copy)
     binding = collection._raftd
     if type(binding) is Scope and isinstance(collection.items, RowView):
-        moment = collection.items.moment()
-        return moment.keys() if part == "keys" else moment.values()
+        return iter(collection.items.moment(part))
     if isinstance(binding, Place) and not binding.state.link.remote:
         found = listing_at(binding.state, join(binding.path, "items"), part, lazy=True)
         if found is not None:

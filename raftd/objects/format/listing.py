@@ -7,7 +7,7 @@ reading thread, or sent to a client in chunks without being decoded.
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
-from itertools import islice
+from operator import length_hint
 from typing import Any, Final, Literal
 from weakref import WeakSet
 
@@ -15,6 +15,7 @@ from raftd.objects.format.codec import CLASS_BYTES, TAG, complete, decode, encod
 from raftd.objects.format.features import using_schemas
 from raftd.objects.format.schemas import FLAG, RECORDS, Schema
 from raftd.objects.format.tables import DICT, STAMP, Table
+from raftwire._transport._waits import new_rlock
 
 Part = Literal["items", "keys", "values"]
 
@@ -40,7 +41,7 @@ class Listing:
         lock: AbstractContextManager[object] | None = None,
     ) -> None:
         self._rows = table.rows
-        self._first = table.first
+        self._first, self.size = table.first, len(table.rows)
         self._is_dict = marker == DICT
         self._part = part if self._is_dict else "values"
         self._schemas = schemas
@@ -71,16 +72,13 @@ class Listing:
         return values if self._part == "values" else dict(zip(self._rows, values, strict=True))
 
     def __iter__(self) -> Iterator[Any]:
-        """Yield the keys or the values."""
+        """Return the keys or the values."""
+        return _Cursor(self)
+
+    def first(self) -> Any:
         assert self._lock is not None
         with self._lock, using_schemas(self._schemas):
-            first = list(
-                islice(self._rows if self._part == "keys" else map(decode, self._values()), 1)
-            )
-        yield from first
-        with self._lock:
-            self.detach()
-        yield from islice(self.value(), 1, None)
+            return next(iter(self._rows) if self._part == "keys" else map(decode, self._values()))
 
     def _completed(self) -> Iterator[bytes]:
         """Yield the values for a client; one of 0.3.0 does not know what a missing field means."""
@@ -129,3 +127,30 @@ class Listing:
                 yield bytes(fragment)
                 fragment.clear()
         yield bytes(fragment) + end
+
+
+class _Cursor(Iterator[Any]):
+    """Threads can share it and ``copy`` can copy it, as that of a list and unlike a generator."""
+
+    def __init__(self, listing: Listing) -> None:
+        self._listing, self._positions = listing, iter(range(listing.size))
+        self._items: list[Any] = []
+        self._decoding = new_rlock()
+
+    def _all(self) -> list[Any]:
+        assert self._listing._lock is not None
+        with self._listing._lock:
+            self._listing.detach()
+        with self._decoding:
+            self._items = self._items or self._listing.value()
+        return self._items
+
+    def __next__(self) -> Any:
+        at = next(self._positions)
+        return (self._items or self._all())[at] if at else self._listing.first()
+
+    def __length_hint__(self) -> int:
+        return length_hint(self._positions)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return iter, (self._all()[self._listing.size - length_hint(self) :],)

@@ -29,7 +29,7 @@ _Order = Callable[[dict[str, bytes]], Iterator[str]]
 class Table:
     """Committed rows. Those of a dict are in the order of insertion."""
 
-    __slots__ = ("first", "listings", "rows", "snapshot", "timers")
+    __slots__ = ("drafts", "first", "listings", "rows", "snapshot", "timers")
 
     def __init__(self, rows: dict[str, bytes] | None = None) -> None:
         self.rows = {} if rows is None else rows
@@ -37,6 +37,11 @@ class Table:
         self.snapshot: Any = None  # A cache of all items, decoded; cleared by each change.
         self.timers: Any = None  # Its `Timers`, if it has any.
         self.listings: WeakSet[Any] | None = None  # Each `Listing` that has not copied the rows.
+        self.drafts: WeakSet[Draft] | None = None  # Each `Draft.copy` that reads the rows.
+
+    def __getstate__(self) -> tuple[None, dict[str, Any]]:
+        slots = {name: getattr(self, name) for name in self.__slots__}
+        return None, slots | {"drafts": None, "listings": None}
 
     def before_change(self) -> None:
         """Drop the cache, and let those who are reading the rows keep them as they are."""
@@ -45,6 +50,9 @@ class Table:
             listings, self.listings = self.listings, None
             for listing in list(listings):
                 listing.detach()
+        if self.drafts:  # An iterator has outlived its call.
+            self.rows = self.rows.copy()
+        self.drafts = None
 
 
 class Draft:
@@ -137,8 +145,11 @@ class Draft:
         return key
 
     def copy(self) -> "Draft":
-        """Return a draft for reading, which the later changes of this one do not reach."""
+        """Return a draft for reading, which the later changes and commits do not reach."""
         other = copy(self)
+        other.base = Table(self.base.rows)
+        self.base.drafts = self.base.drafts or WeakSet()
+        self.base.drafts.add(other)
         other._ends = {iter: (self._end(iter), iter(()))}
         self._sharers = self._sharers or WeakSet()
         self._sharers.add(other)

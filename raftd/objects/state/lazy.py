@@ -6,8 +6,9 @@ then run again with ordinary lists. It is also run again if nothing is known of 
 """
 
 import weakref
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import count, islice
+from threading import get_ident
 from typing import Any, Final, Literal, NoReturn, SupportsIndex
 
 from raftd.objects.format.codec import ItemView
@@ -30,6 +31,7 @@ class Loan:
 
     def __init__(self, made: "_LazyList") -> None:
         self.list = weakref.ref(made)
+        self._thread, self._has_copies = get_ident(), False
         self.is_used = self.is_filled = self.is_bypassed = False
         placeholders = [_Placeholder(self) for _ in range(_PLACEHOLDERS)]
         self._placeholders = list(map(weakref.ref, placeholders))
@@ -38,8 +40,10 @@ class Loan:
     def fill(self) -> None:
         if self.is_filled or (made := self.list()) is None:
             return
+        if get_ident() != self._thread:  # The method's changes of these items would be lost.
+            self._has_copies = True
         is_intact = list.__len__(made) == _PLACEHOLDERS
-        list.__setitem__(made, slice(None), list(made._items()))
+        list.__setitem__(made, slice(None), list(made._items))
         self.is_used = self.is_filled = True
         self.is_bypassed |= not is_intact or self._has_placeholders()
 
@@ -52,7 +56,7 @@ class Loan:
         is_suspect = isinstance(error, TypeError) or (error is not None and self.list() is not None)
         is_known = self.is_filled or (self.is_used and not is_suspect)
         self.fill()
-        return is_known and not self.is_bypassed and not self._has_placeholders()
+        return is_known and not (self.is_bypassed or self._has_copies or self._has_placeholders())
 
 
 class _Placeholder:
@@ -75,7 +79,7 @@ for _name in {*vars(int), *vars(str), *vars(dict), *vars(set), "__setattr__", "_
 
 class _LazyList(list[Any], ItemView):
     __slots__ = ("__weakref__", "_items", "_loan", "_size")
-    _items: Callable[[], Iterator[Any]]
+    _items: Iterable[Any]
     _loan: Loan
     _size: int
 
@@ -89,7 +93,9 @@ class _LazyList(list[Any], ItemView):
 
     def __iter__(self) -> Iterator[Any]:
         self._loan.is_used = True
-        return super().__iter__() if self._loan.is_filled else _iterate(self._loan, self._items())
+        return (
+            super().__iter__() if self._loan.is_filled else _iterate(self._loan, iter(self._items))
+        )
 
     def __getitem__(self, index: Any) -> Any:
         loan = self._loan
@@ -144,9 +150,7 @@ def as_list(items: Mapping[str, Any], part: Literal["keys", "values"]) -> list[A
     is_lazy = applying.version and applying.features.reads_lazily
     if not (is_lazy and isinstance(items, DictView) and len(items) >= LAZY_ITEMS_LEAST):
         return list(items if part == "keys" else items.values())
-    moment = items.moment()
     made = list.__new__(_LazyList)
-    made._items = moment.keys if part == "keys" else moment.values
-    made._size, made._loan = moment.size, Loan(made)
+    made._items, made._size, made._loan = items.moment(part), len(items), Loan(made)
     applying.transaction.loans.append(made._loan)
     return made

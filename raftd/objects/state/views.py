@@ -1,10 +1,12 @@
 """Dicts and lists whose items are rows of a table, decoded only when they are used."""
 
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, MutableSequence
+from threading import get_ident
 from typing import Any, Final, NoReturn
 from weakref import WeakSet
 
 from raftd.objects.format.codec import ItemView, decode, is_scalar, string_key
+from raftd.objects.format.features import applying
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.rows import encode_row
 from raftd.objects.format.tables import STAMP, Draft
@@ -13,27 +15,33 @@ _STAMP_BYTES: Final = STAMP.size
 
 
 class Moment:
-    """The items of a view at one moment, which are decoded only when they are used."""
-
-    __slots__ = ("__weakref__", "_draft", "_is_list", "_view", "held", "is_current", "size")
+    """The values of a view at one moment, which are decoded only when they are used."""
 
     def __init__(self, view: "RowView") -> None:
-        self._view, self._draft, self._is_list = view, view.draft.copy(), isinstance(view, ListView)
-        self.size = view.draft.size
+        self._view, self._draft = view, view.draft.copy()
+        self._thread, self._schemas = get_ident(), applying.schemas
         self.held: dict[str, Any] = {}  # Its values for the keys that were changed since.
-        self.is_current = True  # The view has all other keys, with the same values.
+        self._decoded = view._mutable  # Those of the others, shared with the view.
 
-    def keys(self) -> Iterator[str]:
-        first = self._draft.first
-        return map(str, range(first, first + self.size)) if self._is_list else iter(self._draft)
+    def __iter__(self) -> Iterator[Any]:
+        draft = self._draft
+        numbers = range(draft.first, draft.first + draft.size)
+        return map(self._value, map(str, numbers) if isinstance(self._view, ListView) else draft)
 
-    def values(self) -> Iterator[Any]:
-        for key in self.keys():
-            row = self._draft.get(key) or b""
-            if key in self.held:
-                yield self._view._give(self.held[key])
-            else:
-                yield self._view._read(key, row) if self.is_current else self._view._decode(row)
+    def _value(self, key: str) -> Any:
+        # `held` last: the method fills it before a change, and this may be a listener's thread.
+        value = self._decoded.get(key, self)
+        if (value := self.held.get(key, value)) is not self:
+            return self._view._give(value)
+        outer, applying.schemas = applying.schemas, self._schemas
+        try:
+            value = self._view._decode(self._draft.get(key) or b"")
+        finally:
+            applying.schemas = outer
+        # Another thread would overwrite the value that the method has changed meanwhile.
+        if not (is_scalar(value) or self._view._copies) and get_ident() == self._thread:
+            self._decoded[key] = value
+        return value
 
 
 class RowView(ItemView):
@@ -67,8 +75,10 @@ class RowView(ItemView):
         view._copies, view._moments, view._mutable = copies, self._moments, self._mutable
         return view
 
-    def moment(self) -> Moment:
-        """Return the present items, which later changes of the view do not alter."""
+    def moment(self, part: str) -> Iterable[Any]:
+        """Return the present keys or values, which later changes of the view do not alter."""
+        if part == "keys":
+            return self.draft.copy()
         moment = Moment(self)
         self._moments = WeakSet() if self._moments is None else self._moments
         self._moments.add(moment)
@@ -95,9 +105,8 @@ class RowView(ItemView):
         if self._copies:
             return self._decode(row)
         value = decode(row[self._prefix_bytes :])
-        if not is_scalar(value):
-            self._mutable[key] = hand_over(value)
-        return value
+        # The method may have got the item while a listener's thread was decoding it.
+        return value if is_scalar(value) else self._mutable.setdefault(key, hand_over(value))
 
     def _write(self, key: str, prefix: bytes, value: Any) -> None:
         if self._moments:
@@ -124,10 +133,7 @@ class RowView(ItemView):
             self.draft.put(key, row[:skip] + data)
 
     def clear(self) -> None:
-        for moment in self._moments or ():
-            moment.held, moment.is_current = self._mutable | moment.held, False
-        self._moments = None
-        self._mutable.clear()
+        self._moments, self._mutable = None, {}  # The moments go on sharing the former values.
         self.draft.clear()
 
     def __len__(self) -> int:

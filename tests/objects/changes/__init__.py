@@ -7,6 +7,7 @@ run.py      one combination and seed: calls, upgrades, rollbacks, restarts and s
 reach.py    the ways around the log to a member's own copy, and the cost of a first item
 caches.py   the usual private caches under reads, calls, restarts and snapshots
 callbacks.py  closures and listeners that read the object during random calls
+listings.py  lists and iterators of large collections, beside changes and threads
 missing.py  nested values that a member without their classes keeps or moves
 histories.py  several releases of a class that is in the defaults of another
 
