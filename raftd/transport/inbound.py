@@ -113,7 +113,7 @@ class Connection(asyncio.Protocol):
         # `_received` when progress was last seen, and the sweeps since.
         self._progress_mark = self._stalled_sweeps = 0
         self._receipt_due = 0.0
-        self._takes_receipts = self._echoes = self._paused = False
+        self._takes_receipts = self._echoes = self._paused = self._is_lost = False
         self._admission: Admission | None = None
         self.handshake: asyncio.Task[None] | None = None
         self.peer = "?"
@@ -282,7 +282,7 @@ class Connection(asyncio.Protocol):
     def strike(self) -> None:
         """Count a protocol violation. After a few, the peer is banned for a while."""
         self._strikes += 1
-        if self._strikes >= limits.STRIKES_MAX:
+        if self._strikes == limits.STRIKES_MAX:  # The rest of this read must not double the ban.
             self._inbound.exclude(self.node_id)
             self.close("strikes", f"{self._strikes} refused messages")
 
@@ -309,6 +309,13 @@ class Connection(asyncio.Protocol):
             return
         self._inbound.count(reason, words, self.peer)
         self._transport.close()
+        # TLS would wait for the peer's close, and uvloop decrypts all that it sends meanwhile. By
+        # the next round a refusal has reached the kernel, which still delivers it.
+        asyncio.get_running_loop().call_soon(self._cut_off)
+
+    def _cut_off(self) -> None:
+        if not self._is_lost:
+            self.abort()
 
     def abort(self, _why: str = "") -> None:
         """Close immediately and free the buffers. A reconnection is checked afresh."""
@@ -325,6 +332,7 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection."""
+        self._is_lost = True
         if self._admission is not None:
             self._inbound.security.forget(self._admission)
         self._inbound.held -= self.held
