@@ -305,9 +305,14 @@ class Connection(asyncio.Protocol):
 
     def close(self, reason: str, words: str) -> None:
         """Close the connection for a reason that is counted and logged."""
+        if self._transport is not None and not self._transport.is_closing():
+            self._inbound.count(reason, words, self.peer)
+            self.hang_up()
+
+    def hang_up(self) -> None:
+        """Close the connection after its last reply, if it is open."""
         if self._transport is None or self._transport.is_closing():
             return
-        self._inbound.count(reason, words, self.peer)
         self._transport.close()
         # TLS would wait for the peer's close, and uvloop decrypts all that it sends meanwhile. By
         # the next round a refusal has reached the kernel, which still delivers it.
@@ -324,11 +329,6 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
         elif self.handshake is not None:
             self.handshake.cancel()
-
-    def hang_up(self) -> None:
-        """Close the connection gracefully, if it is open."""
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Forget the connection."""

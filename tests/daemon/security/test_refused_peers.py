@@ -63,3 +63,10 @@ def test_a_burst_of_refused_messages_is_one_short_ban(connect):
         return reply.ok
 
     wait_for("the end of the ban", is_accepted)
+
+
+def test_nothing_is_read_from_a_replaced_connection(connect):
+    with connect(7) as first, connect(7) as second, connect(7) as third:
+        assert all(peer.hello().ok for peer in (first, second, third))
+        assert not first.connection.recv(1)
+        assert is_cut_off(first)
