@@ -253,7 +253,8 @@ class AdminConnection(Caller, PacedProtocol):
         if not self.gone:
             self.flush()
             self.gone = True
-        if self._transport is not None:
+        # After a second close, asyncio's TLS transport can no longer be aborted.
+        if self._transport is not None and not self._transport.is_closing():
             self._transport.close()
 
 
