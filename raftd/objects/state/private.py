@@ -227,7 +227,9 @@ def reachable(first: Any, following: Callable[[Any], Iterable[Any]]) -> dict[int
     waiting = [first]
     while waiting:
         value = waiting.pop()
-        if type(value) not in _PLAIN and id(value) not in found:
+        # A class without a hash cannot be looked up, and its instances are never stored.
+        metaclass: Any = type(type(value))
+        if metaclass.__hash__ and type(value) not in _PLAIN and id(value) not in found:
             found[id(value)] = value
             waiting += following(value)
     return found

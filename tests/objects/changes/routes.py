@@ -236,6 +236,13 @@ def _odd_module(module, holder):
     cluster.call(cluster.nodes[0], "run")
 
 
+def _unhashable_class(holder):
+    """A metaclass with ``__eq__`` alone leaves its classes without a hash."""
+    init = f"x = type('Meta', (type,), dict(__eq__=type.__eq__))('Unit', (), {{}})(); {holder}"
+    cluster = Cluster(_source(init, "pass"))
+    cluster.call(cluster.nodes[0], "run")
+
+
 def _read(value, fetch, sharer, way):
     init = f"x = self._it = {value[0]}; {sharer[0]}"
     cluster = Cluster(_source(init, fetch, f"self._it, {sharer[1]}", value[1]))
@@ -290,6 +297,7 @@ def trials():
         ("a memoized method", _memoized, (_MEMOIZED,)),
         ("a search at the start", _shared_by_callbacks, (_CALLBACKS,)),
         ("a search at the start", _odd_module, (("None", "property()"), _PROXY_HOLDERS)),
+        ("a search at the start", _unhashable_class, (_PROXY_HOLDERS,)),
         ("a trace", _read, (_STORABLE + _UNDECLARED, _FETCHES, _SHARERS, _WAYS)),
         ("a cache", _cached, (_CACHES, _EMPTYINGS)),
         ("a cache", _cached, (_CACHES[:3], ["self.part = Part(part.n)"])),
