@@ -20,7 +20,7 @@ from raftd.objects.format.codec import is_scalar
 from raftd.objects.format.features import applying, refuse_probe, using
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.tables import DICT, LIST, OBJECT
-from raftd.objects.state import aliases, caches, private, publish
+from raftd.objects.state import aliases, caches, private, publish, representers
 from raftd.objects.state.attributes import Attributes
 from raftd.objects.state.base import (
     BUILT_IN,
@@ -250,7 +250,9 @@ class Watch:
         if key not in self._visits:
             aids = self._state.read_aids.setdefault(key, Aids())
             self._visits[key] = Visit(value, aids, can_reload=can_reload)
-        return self._visits[key].lend((), value)
+        if (lent := self._visits[key].lend((), value)) is not value:
+            representers.register_stand_ins()
+        return lent
 
     def set(self, instance: Stateful, key: Attribute, value: tuple[Any, ...]) -> bool:
         """Note an assignment or a deletion; return whether that is all that must be done."""

@@ -112,6 +112,8 @@ class _LazyList(list[Any], ItemView):
         return NotImplemented  # Python goes on with ``+`` or ``+=`` of the other list.
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
+        # YAML asks for this protocol, and would write a tag; copy and pickle use later ones.
+        self._loan.is_bypassed |= protocol == 2
         return list, (self.copy(),)
 
 
