@@ -1,5 +1,6 @@
 """Builds a release from git into an environment of its own, with the versions that it locked."""
 
+import fcntl
 import io
 import os
 import re
@@ -39,8 +40,16 @@ class Release:
 def build(commit):
     """Return the release of a commit; it is built unless that was done before."""
     release = Release(commit)
-    if Path(release.program("raftd")).exists():
-        return release
+    BUILDS.mkdir(parents=True, exist_ok=True)
+    with (BUILDS / f"{commit}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Another worker would clear the environment.
+        if not Path(release.program("raftd")).exists():
+            _install(release)
+    return release
+
+
+def _install(release):
+    commit = release.commit
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         raise RuntimeError(
@@ -58,4 +67,3 @@ def build(commit):
         [*pip, "install", "--constraint", constraints, release.source],
     ):
         subprocess.run(command, env=clean_environment(), check=True)
-    return release
