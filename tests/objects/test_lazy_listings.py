@@ -1,8 +1,11 @@
 """The lists and iterators of a large collection act as if they were made at once."""
 
+import re
+
 import pytest
 
 from tests.objects.changes import listings
+from tests.objects.trials import each_trial
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -17,21 +20,12 @@ _DELICATE = (
 )
 
 
-def _trials(*texts):
-    found = [
-        pytest.param(*rest, id=name)
-        for name, *rest in listings.trials()
-        if any(text in name for text in texts)
-    ]
-    return pytest.mark.parametrize(("trial", "arguments"), found)
-
-
-@_trials(*_DELICATE)
+@each_trial(listings, *map(re.escape, _DELICATE))
 def test_a_listing_outlasts_clears_commits_and_threads(trial, arguments):
     trial(*arguments)
 
 
 @pytest.mark.sample(6)
-@_trials("")
+@each_trial(listings)
 def test_a_listing_acts_as_a_plain_list(trial, arguments):
     trial(*arguments)
