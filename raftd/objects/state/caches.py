@@ -90,12 +90,12 @@ def of_replaced(state: State, path: str) -> list[str]:
     """Return the cached data, such as zones, that may be from an earlier object at a path."""
     instance = state.objects[path]
     declared, own = layout(type(instance)), dict_of(instance)
-    if state.initial is None or not has_been(state, path, instance._raftd_marker):
+    if not has_been(state, path, instance._raftd_marker):
         return []
     return [
         name
         for name in declared.caches - declared.local - state.tables[path].rows.keys()
-        if (path, name) not in state.initial_caches and not is_resource(own.get(name))
+        if not is_early(state, (path, name)) and not is_resource(own.get(name))
     ]
 
 

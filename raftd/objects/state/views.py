@@ -33,6 +33,7 @@ class Moment:
         value = self._decoded.get(key, self)
         if (value := self.held.get(key, value)) is not self:
             return self._view._give(value)
+        # `using_schemas` would cost three times as much as decoding a number.
         outer, applying.schemas = applying.schemas, self._schemas
         try:
             value = self._view._decode(self._draft.get(key) or b"")
