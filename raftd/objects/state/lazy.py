@@ -13,6 +13,7 @@ from typing import Any, Final, Literal, NoReturn, SupportsIndex
 
 from raftd.objects.format.codec import ItemView
 from raftd.objects.format.features import applying
+from raftd.objects.state import representers
 from raftd.objects.state.views import DictView
 
 LAZY_ITEMS_LEAST: Final = 1000
@@ -117,6 +118,11 @@ class _LazyList(list[Any], ItemView):
         return list, (self.copy(),)
 
 
+def _for_yaml(lazy: _LazyList) -> list[Any]:
+    lazy._loan.is_bypassed = True  # Copies would get no anchor.
+    return lazy.copy()
+
+
 def _iterate(loan: Loan, items: Iterator[Any]) -> Iterator[Any]:
     """Yield the first item by itself, and the others as an iterator of the list would."""
     for at in count():
@@ -152,6 +158,7 @@ def as_list(items: Mapping[str, Any], part: Literal["keys", "values"]) -> list[A
     is_lazy = applying.version and applying.features.reads_lazily
     if not (is_lazy and isinstance(items, DictView) and len(items) >= LAZY_ITEMS_LEAST):
         return list(items if part == "keys" else items.values())
+    representers.register(_LazyList, _for_yaml)
     made = list.__new__(_LazyList)
     made._items, made._size, made._loan = items.moment(part), len(items), Loan(made)
     applying.transaction.loans.append(made._loan)

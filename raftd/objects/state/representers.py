@@ -1,26 +1,21 @@
-"""Lets PyYAML write the stand-in of a large container, since it chooses by the exact class."""
+"""Lets PyYAML write stand-ins and lazy lists, since it chooses by the exact class."""
 
 import sys
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 
-from raftd.objects.state.visits import _StandIn, unwrapped
 
-
-def register_stand_ins() -> None:
-    """Add a representer, if the program has imported PyYAML."""
+def register(kind: type, plain: Callable[[Any], Any]) -> None:
+    """Have instances written as the result of ``plain``, if the program has imported PyYAML."""
     module: Any = sys.modules.get("yaml.representer")
     if hasattr(module, "Representer"):  # Another thread may be importing it.
-        _register(module.BaseRepresenter)
+        _register(module.BaseRepresenter, kind, plain)
 
 
 @cache
-def _register(kind: Any) -> None:
+def _register(base: Any, kind: type, plain: Callable[[Any], Any]) -> None:
     # ``add_multi_representer`` would copy an inherited table, and miss the program's later entries.
-    kind.yaml_multi_representers[_StandIn] = _represent
-    for subclass in kind.__subclasses__():
-        _register(subclass)
-
-
-def _represent(dumper: Any, stand_in: _StandIn) -> Any:
-    return dumper.represent_data(unwrapped(stand_in))
+    base.yaml_multi_representers[kind] = lambda dumper, value: dumper.represent_data(plain(value))
+    for subclass in base.__subclasses__():
+        _register(subclass, kind, plain)

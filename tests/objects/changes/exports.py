@@ -11,6 +11,11 @@ import json, pickle, yaml
 from collections import Counter, OrderedDict, defaultdict, deque
 import raftd
 
+class Lenient(yaml.SafeDumper): pass
+class Catching(yaml.SafeDumper): pass
+Lenient.add_representer(None, lambda dumper, _: dumper.represent_str("?"))
+Catching.add_multi_representer(object, lambda dumper, x: dumper.represent_str(str(len(x))))
+
 def export(x):
     try: return {export}
     except (yaml.YAMLError, TypeError) as error:
@@ -32,6 +37,8 @@ _EXPORTS = (
     "yaml.dump(x)",
     "yaml.safe_dump(x)",
     "yaml.dump([x, x])",
+    "yaml.dump(x, Dumper=Lenient)",
+    "yaml.dump(x, Dumper=Catching)",
     "json.dumps(x)",
     "repr(pickle.loads(pickle.dumps(x)) == x)",
 )
