@@ -15,7 +15,7 @@ from raftd.objects.format.batch import EMPTY_BATCH
 from raftd.objects.format.calls import ObjectCall, checksum_in, outcome, schemas_id_in
 from raftd.objects.format.codec import parse_text, text_of
 from raftd.objects.format.features import ROWS_VERSION, features_at
-from raftd.objects.format.schemas import Schema
+from raftd.objects.format.schemas import Schema, for_new_instances
 from raftd.objects.proxy import RemoteRoute, make_proxies
 from raftd.objects.state.base import Stateful
 from raftd.objects.state.link import CALL_TIMEOUT, Pause
@@ -230,7 +230,8 @@ class _ClientLink(RemoteRoute):
         self, call: ObjectCall, fresh: bool, retries: Retries
     ) -> Steps[tuple[bytes, _Schemas]]:
         answer = yield from self._ask(call, fresh, retries)
-        return answer, (yield from self._schemas_for(answer, retries))
+        # Stored values come with all fields, so one that lacks some was made by the read.
+        return answer, for_new_instances((yield from self._schemas_for(answer, retries)))
 
     def _schemas_for(self, answer: bytes, retries: Retries) -> Steps[_Schemas]:
         """Return the schemas with which an answer was written, or later ones."""

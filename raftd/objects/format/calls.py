@@ -31,11 +31,13 @@ from raftd.objects.format.codec import (
     is_tagged,
     is_typed,
     parse,
+    parse_text,
     without_defaults,
     without_notes,
 )
 from raftd.objects.format.failures import describe, rebuild
 from raftd.objects.format.features import applying
+from raftd.objects.format.instances import new_value
 from raftd.objects.format.listing import Part
 from raftd.objects.format.schemas import Schema
 
@@ -126,10 +128,9 @@ class ObjectCall:
 
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
         """Return copies of the positional and keyword arguments."""
-        if self._exact:
-            args, kwargs = decode(self._exact)
-            return args, kwargs
-        return decode(self.args), decode(self.kwargs)
+        both = self._exact or b"[%b,%b]" % (self.args, self.kwargs)
+        args, kwargs = new_value(both.decode(), parse_text)
+        return args, kwargs
 
     @property
     def has_escapes(self) -> bool:

@@ -626,7 +626,11 @@ class _Decoder:
                     defaults |= self._value(found[CARRIED])
                     if self._needs is not None and not applying.features.in_entry:
                         self._needs |= _unrecorded_fields(found[CARRIED].encode())
-                stored = instances.normalize(stored, defaults, schema, self._value)
+                if self._needs is None:
+                    stored = instances.normalize(stored, defaults, schema, self._value)
+                else:  # It is new if it lacks a field, since a stored one would carry that.
+                    new = partial(instances.new_value, parse=self._value)
+                    stored = instances.normalize(stored, defaults, schema.for_new_instances, new)
                 payload = [name, stored.data]
             elif form is not None and rest:
                 data = {key: defaults[key] for key in form.names if key in defaults} | data

@@ -14,7 +14,7 @@ from raftd.objects.format import carried, classes
 from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.placeholders import Unknown, meaning
-from raftd.objects.format.schemas import FLAG, RECORDS, Schema, has_class
+from raftd.objects.format.schemas import FLAG, RECORDS, Schema, for_new_instances, has_class
 
 Text = Callable[[Any], str | None]
 """Returns the JSON text of a value; None if it cannot be stored."""
@@ -217,10 +217,10 @@ def _value(text: str | None, parse: Parse) -> Any:
 
 
 def new_value(default: str | None, parse: Parse) -> Any:
-    """Decode a default. Instances in it are new, so a field that they lack has today's default."""
+    """Decode a default or an argument; a field that its instances lack has today's default."""
     if not has_class(default):
         return _value(default, parse)
-    with using_schemas({name: each.for_new_instances for name, each in applying.schemas.items()}):
+    with using_schemas(for_new_instances(applying.schemas)):
         return _value(default, parse)
 
 
@@ -349,12 +349,8 @@ def _to_carry(
             is_default = text(value) == text(default)
             # In an entry also the default, which tells a stored instance from one built anew.
             is_shared = applying.features.in_entry and not part.is_retired
-            # Outside a method it tells the field from an attribute, whose class an argument needs.
-            is_ambiguous = form.keeps_attributes and applying.transaction is None
-            is_implied = is_default and part.default == part.first
-            if is_implied and has_class(part.first):  # See `new_value`.
-                is_implied = text(value) == text(_value(part.first, parse))
-            if is_shared or is_ambiguous or not is_implied:
+            # Outside a method too, since the default may change before it is written back.
+            if is_shared or applying.transaction is None or not is_default:
                 values[name] = value
             if not is_default:
                 unusual.add(name)

@@ -99,7 +99,11 @@ class Schema:
         """The same, except that a missing field has its present default, not its first one."""
         if self.family not in RECORDS:
             return self
-        parts = {key: part._replace(first=part.default) for key, part in self.parts.items()}
+        parts = dict(self.parts)
+        for key, part in parts.items():
+            # Only a client can lack the other fields; its values count as older ones.
+            if part.default or not (part.is_required or part.is_indirect):
+                parts[key] = part._replace(first=part.default)
         return replace(self, parts=parts, cache={})
 
     @cached_property
@@ -147,6 +151,10 @@ def _part(aliases: Sequence[str] = (), **others: Any) -> Part:
 def has_class(value: str | None) -> bool:
     """Return whether a value of a `Part` may contain an instance of a declared class."""
     return value is not None and '["class",' in value
+
+
+def for_new_instances(recorded: Mapping[str, Schema]) -> dict[str, Schema]:
+    return {name: each.for_new_instances for name, each in recorded.items()}
 
 
 def of_records(recorded: Mapping[str, Schema]) -> dict[str, str]:

@@ -9,7 +9,7 @@ from raftd.objects.format.calls import join
 from raftd.objects.format.codec import Unstorable, decode, encode, is_tagged
 from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.format.rows import encode_row
-from raftd.objects.format.schemas import Schema
+from raftd.objects.format.schemas import Schema, for_new_instances
 from raftd.objects.format.tables import DELETED, SET
 from raftd.objects.state import shapes
 from raftd.objects.state.base import (
@@ -280,7 +280,7 @@ class _Collector:
             elif name in deleted or (name in initial and not is_unrecorded):
                 self.found.append(_Attribute(path, name, DELETED))
             elif name not in initial:
-                schemas = {key: each.for_new_instances for key, each in state.schemas.items()}
+                schemas = for_new_instances(state.schemas)
                 self.found += [
                     _Attribute.as_written(part, schemas, state.string_keys)
                     for part in shapes.recorded_shape(state, join(path, name))
