@@ -243,3 +243,44 @@ def test_the_event_loop_runs_while_new_hooks_are_tried(tmp_path, can_read):
         with pytest.raises(raftd.CannotApply, match='cannot read "500"'):
             asyncio.run(restart())
     port.release()
+
+
+@pytest.mark.parametrize("difference", ["label", "carried field", "unknown to version 1"])
+def test_the_text_of_a_set_does_not_depend_on_its_history(difference):
+    kind = make_dataclass("Tag", ["label"], eq=False, namespace={"__hash__": lambda _: 0})
+    if difference == "carried field":
+        raftd.storable(kind)
+        items = [carry(kind(0), Carried({"other": number}, {})) for number in (1, 2)]
+    else:
+        first = (lambda _: 0) if difference == "label" else (lambda tag: [0][tag.label])
+        raftd.storable(kind, encode=first, decode=kind)
+        raftd.storable(kind, version=2, encode=lambda tag: tag.label, decode=kind)
+        items = [kind(number) for number in range(3)]
+    assert encode(frozenset(items), "") == encode(frozenset(items[::-1]), "")
+
+
+_WRAPPER = """
+Wrapper = dataclasses.make_dataclass("Wrapper", ["item"], frozen=True)
+raftd.storable(Wrapper, encode=lambda x: x.item.a, decode=lambda a: Wrapper(Item(a)))
+raftd.storable(Wrapper, version=2, encode=lambda x: x.item, decode=Wrapper)
+"""
+
+
+def test_a_member_without_the_class_stops_at_an_argument_in_a_later_version():
+    def source(*fields, hooks=_WRAPPER):
+        item = kinds.record("frozen dataclass", [kinds.Field("a"), *fields])
+        return f"{item}\n{hooks}\nRoot = raftd.ReplicatedDict"
+
+    cluster = Cluster(source(kinds.Field("b", "0")))
+    caller, other, late = cluster.nodes
+    cluster.call(caller, "set", "item", caller.program.enter().Item(1))
+    late.is_up, disk = False, late.checkpoint()
+    caller.start(Program(source()), caller.checkpoint())
+    # The carried field makes the caller send version 2, but members store version 1.
+    cluster.call(caller, "set", "wrapper", caller.program.enter().Wrapper(caller.root["item"]))
+    late.start(Program(source(hooks="")), disk)
+    cluster.catch_up(late)
+    assert "needs Wrapper.version 2" in late.failure
+    late.start(Program(source()), disk)
+    cluster.catch_up(late)
+    assert late.digest == other.digest

@@ -71,9 +71,11 @@ def require_parts(needs: frozenset[Need]) -> None:
     """
     for _, name, part in sorted(need for need in needs if len(need) == 3):
         form, schema = classes.BY_NAME.get(name), applying.schemas.get(name)
-        if form is None or schema is None or schema.family in schemas.RECORDS:
+        if schema is None or schema.family in schemas.RECORDS:
             continue
-        if (part in schema.parts or part in schema.aliases) and part not in form.name_set:
+        # Members that have the hooks may store the value in a lower version than it was sent in.
+        is_lacking = schema.family == schemas.HOOKS if form is None else part not in form.name_set
+        if is_lacking and (part in schema.parts or part in schema.aliases):
             raise CannotApply(f"an argument needs {name}.{part}, which this program lacks")
     for _, name, _, key in sorted(need for need in needs if len(need) == 4):
         form = classes.BY_NAME.get(name)

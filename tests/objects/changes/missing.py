@@ -1,6 +1,7 @@
 """A member that lacks classes or fields, and only keeps or moves their values.
 
 The oracle: it starts, applies each call, and has the rows and the digest of the other members.
+It stops only at an argument in a later version of hooks that it lacks, and goes on with them.
 """
 
 import copy
@@ -196,6 +197,11 @@ class Run:
         except Refused as refusal:
             raise Wrong(f"it is refused: {refusal}") from None
         self._cluster.catch_up(self._lacking)
+        stops = [f"an argument needs {each.name}.version 2," for each in missing]
+        if any(text in self._lacking.failure for text in stops):  # As the manual says.
+            self._lacking.start(Program(self._source()), disk)
+            self._cluster.catch_up(self._lacking)
+            self._lacking.start(Program(self._source(missing, older)), self._lacking.checkpoint())
         self._cluster.record(self._caller)
 
     def _keep(self):
