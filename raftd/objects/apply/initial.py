@@ -112,10 +112,10 @@ def differing(state: State, each: Sequence[dict[str, int]]) -> list[str]:
 def values_command(state: State, paths: list[str]) -> bytes | None:
     """Return the command that stores these attributes, and the objects around them."""
     values = [
-        shapes.initial_value(state.tables, at, row).as_utf8()
+        shapes.unstored_value(state, at).as_utf8()
         for at in sorted(state.unstored)
         # A name that the command cannot express, as one with a dot, would be due for ever.
-        if (row := state.row(at)) and INITIAL_PATH.fullmatch(at)
+        if state.row(at) and INITIAL_PATH.fullmatch(at)
         if any(is_below(path, at) or is_below(at, path) for path in paths)
     ]
     return initialize_command(values, utf8=True) if values else None

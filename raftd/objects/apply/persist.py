@@ -23,9 +23,9 @@ from raftd.objects.format.codec import (
     without_defaults,
     without_notes,
 )
-from raftd.objects.format.features import Features, applying, using_schemas
+from raftd.objects.format.features import Features, applying
 from raftd.objects.format.notes import VERSION
-from raftd.objects.format.schemas import for_new_instances
+from raftd.objects.format.rows import with_present_defaults
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below
 from raftd.objects.state import shapes
 from raftd.objects.state.base import BUILT_IN, VIEWS
@@ -200,7 +200,7 @@ def initial_values_command(state: State, features: Features) -> bytes | None:
     """Return the command that stores the attributes that are not stored yet, and can be."""
     values = []
     for path in sorted(state.unstored):
-        value = shapes.initial_value(state.tables, path, state.row(path) or DELETED)
+        value = shapes.unstored_value(state, path)
         if features.typed_values or not is_typed((value.items or value.row).encode()):
             values.append(value.as_utf8() if features.utf8_text else value)
     values = _as_known(values, features)
@@ -217,19 +217,10 @@ def _checked(path: str, text: str, items: str | None) -> tuple[bytes, Any]:
             raise ValueError(path)
     elif row not in BUILT_IN and row != DELETED:
         decode_given(row, set())
-        row = _with_present_defaults(row)
+        row = with_present_defaults(row)
     if not INITIAL_PATH.fullmatch(path):
         raise ValueError(path)
     return row, contents
-
-
-def _with_present_defaults(row: bytes) -> bytes:
-    """Add the fields that the sender lacks, if they would otherwise be read as in older rows."""
-    if not applying.schemas:
-        return row
-    with using_schemas(for_new_instances(applying.schemas)):
-        filled = complete(row)
-    return row if filled == complete(row) else filled
 
 
 def record_shapes(transaction: ObjectTransaction, values: list[Any]) -> None:

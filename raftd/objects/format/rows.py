@@ -8,13 +8,15 @@ from raftd.objects.format.codec import (
     CLASS_BYTES,
     EXACT_BYTES,
     Unstorable,
+    complete,
     decode,
     encode,
     is_scalar,
     is_typed,
 )
-from raftd.objects.format.features import applying, using
+from raftd.objects.format.features import applying, using, using_schemas
 from raftd.objects.format.nesting import nesting
+from raftd.objects.format.schemas import for_new_instances
 
 
 def encode_row(value: Any, where: str, before: bytes | None, string_keys: bool) -> bytes:
@@ -69,3 +71,12 @@ def _baseline(before: bytes | None) -> bytes:
 def _common(row: bytes) -> bytes:
     """Return a row without the note that only members with the hooks can add."""
     return row.replace(EXACT_BYTES, b"") if applying.features.records_schemas else row
+
+
+def with_present_defaults(row: bytes) -> bytes:
+    """Add the fields that an initial value lacks, if they would be read as in older rows."""
+    if not applying.schemas or CLASS_BYTES not in row:
+        return row
+    with using_schemas(for_new_instances(applying.schemas)):
+        filled = complete(row)
+    return row if filled == complete(row) else filled

@@ -15,6 +15,7 @@ from raftd.objects.format.calls import join
 from raftd.objects.format.codec import decode, is_tagged
 from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.format.keys import key_of_row
+from raftd.objects.format.rows import with_present_defaults
 from raftd.objects.format.schemas import Schema, id_of
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below, sets_in
 from raftd.objects.state.base import (
@@ -82,7 +83,7 @@ def show(state: State, schemas: dict[str, Schema]) -> None:
     """Let the program's objects show their rows with other schemas."""
     with state.lock:
         state.schemas, state.schemas_id = schemas, id_of(schemas)
-        _key_initial_sets(state)
+        _adapt_unstored(state)
         for table in state.tables.values():
             table.snapshot = None
         for path in state.objects:
@@ -169,7 +170,7 @@ def _update_objects(
             replaced.append(path)
             state.unstored -= {at for at in state.unstored if is_below(at, path) and at != path}
             _complete(state, state.tables, path, row, state.unstored)
-            _key_initial_sets(state)
+            _adapt_unstored(state, path)
             update.prune(path)
         update.attribute(parent, name)
     for path in grown:
@@ -189,7 +190,7 @@ def replace(
     with state.lock:
         state.tables, state.schemas, state.unstored = stored, schemas, unstored
         state.schemas_id = id_of(schemas)
-        _key_initial_sets(state)
+        _adapt_unstored(state)
         update.prune("")
         update.bind("", state.objects[""])
         update.run()
@@ -235,18 +236,30 @@ def _complete(
         _complete(state, tables, join(path, name), row, unstored)
 
 
-def _key_initial_sets(state: State) -> None:
-    """Give sets that are not stored yet the keys of the schemas, which ``__init__`` did not have.
+def _adapt_unstored(state: State, within: str = "") -> None:
+    """Give initial values the defaults and keys of the schemas, which ``__init__`` did not have.
 
-    A call may use such a set, and then stores it as it is.
+    A call may use such a value, and then stores it as it is.
     """
     if not (state.schemas and state.unstored and state.initial):
         return
-    for path in state.unstored.intersection(sets_in(state.tables, state.objects[""]._raftd_marker)):
-        with using_schemas(state.schemas):
-            rows = {key_of_row(key, row): row for key, row in state.initial[path].rows.items()}
-        state.tables[path].before_change()
-        state.tables[path].rows = rows
+    sets = set(sets_in(state.tables, state.objects[""]._raftd_marker))
+    with using_schemas(state.schemas):
+        for path in (each for each in state.unstored - {within} if is_below(each, within)):
+            parent, _, name = path.rpartition(".")
+            own = state.initial[parent].rows[name]
+            state.tables[parent].rows[name] = with_present_defaults(own)
+            if own in VIEWS:
+                rows = _adapted(state.initial[path], own, is_set=path in sets)
+                state.tables[path].before_change()
+                state.tables[path].rows = rows
+
+
+def _adapted(items: Table, marker: bytes, *, is_set: bool) -> dict[str, bytes]:
+    rows, start = items.rows.copy(), STAMP.size * (marker == DICT)
+    if any(each.parts != each.for_new_instances.parts for each in applying.schemas.values()):
+        rows = {key: row[:start] + with_present_defaults(row[start:]) for key, row in rows.items()}
+    return {key_of_row(key, row): row for key, row in rows.items()} if is_set else rows
 
 
 def _sort(attributes: Table) -> None:

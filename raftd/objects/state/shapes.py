@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import dump, encode, parse
-from raftd.objects.format.tables import OBJECT, Draft, Table, is_below
+from raftd.objects.format.tables import DELETED, OBJECT, Draft, Table, is_below, row_at
 from raftd.objects.state.base import VIEWS, is_built_in
 from raftd.objects.state.state import State
 
@@ -58,6 +58,12 @@ def initial_value(tables: dict[str, Table], path: str, row: bytes) -> Initial:
     if row in VIEWS:
         items = encode(VIEWS[row](Draft(tables[path]), path, bytes, False), path).decode()
     return Initial(path, row.decode(), items)
+
+
+def unstored_value(state: State, path: str) -> Initial:
+    """Return an attribute as ``__init__`` has made it, without the fields that schemas add."""
+    tables = state.initial if state.initial and state.schemas else state.tables
+    return initial_value(tables, path, row_at(tables, path) or DELETED)
 
 
 def own_shape(state: State, parent: str, name: str) -> Iterator[Initial]:

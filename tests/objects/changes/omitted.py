@@ -72,6 +72,31 @@ def _new_instance(kind, history, upgraded):
             raise Wrong("a set lacks the item that was added")
 
 
+def _unstored(kind, history):
+    first, second, last = sources(kind, history)
+    cluster = Cluster(first)
+    _roll_out(cluster, second, cluster.nodes)
+    for node in cluster.nodes:  # None sends its initial values, as if they exceeded an entry.
+        node.start(Program(last), node.checkpoint())
+        node.machine.state.sends_initial_values = False
+    node, _, other = cluster.nodes
+    item = node.program.enter().Item
+
+    def check():
+        if places := cluster.call(node, "others", item(a=1)):
+            raise Wrong(f"it is another value as: {places}")
+        if item.__hash__ and item(a=1) not in node.root.known:
+            raise Wrong("a set lacks its initial item")
+
+    check()
+    cluster.call(node, "queue.put", item(a=2))
+    cluster.call(node, "known.add", 2)
+    check()
+    other.start(Program(last), other.checkpoint())
+    cluster.prepare(other)
+    check()
+
+
 def _written_back(kind, lacking):
     first, second, last = sources(kind, "constant")
     cluster = Cluster(first)
@@ -94,3 +119,5 @@ def trials():
         for history in HISTORIES:
             if "tuple" not in kind or "random" not in history:
                 yield f"{name}: {history}", _new_instance, (kind, history, members)
+                if members == 3:
+                    yield f"{name}: unstored, {history}", _unstored, (kind, history)
