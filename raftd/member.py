@@ -89,6 +89,7 @@ class Member(Wiring):
         self.settings_problems: tuple[str, ...] = ()  # Why it would not start again.
         self._data_dir = Path(config.data_dir).absolute()
         self._on_failure = on_failure
+        self._hanging_up: asyncio.TimerHandle | None = None
         self._resting_index, self._rests_since = 0, math.inf
         clear_stage(store.kv, store.load_epoch())
         raw = RawNode(core_config(config, store), store, log.bind(part="raft"), _RANDOM)
@@ -195,6 +196,8 @@ class Member(Wiring):
         Raises:
             StoreError: The last write failed. Nothing acknowledged is lost.
         """
+        if self._hanging_up is not None:
+            self._hanging_up.cancel()
         self.peers.close()
         self.snapshots.close()
         await asyncio.sleep(0)  # One round of the loop, in which tasks end and the port is free.
@@ -216,6 +219,9 @@ class Member(Wiring):
     def failed(self, error: BaseException) -> None:
         """The member must stop."""
         record_failure(self._data_dir, error)
+        # A program may close it much later, and the others would count on it until then. The delay
+        # lets them get the refusals of the requests that they have forwarded.
+        self._hanging_up = self.loop.call_later(self.config.heartbeat, self.peers.close)
         self._on_failure(error)
 
     def answered(self) -> None:

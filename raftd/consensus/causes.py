@@ -78,6 +78,7 @@ class Cause(StrEnum):
         "outvoted",
         "This node's data differs from that of a majority; it serves nothing until it is repaired.",
     )
+    FAILED = "failed", "An error has stopped this node, but its program has not closed it yet."
     CATCHING_UP = "catching_up", "This node is not in sync with its leader yet."
     APPLY_LAG = "apply_lag", "Too many committed entries wait to be applied on this node."
     CERTIFICATE = "certificate", "A TLS file of this node has expired, or is due for renewal."

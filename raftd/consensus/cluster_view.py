@@ -348,6 +348,7 @@ class ClusterView:
             differing=self._differing(),
             outvoted=self.outvoted(),
             lacking_code=self.lacking_code(),
+            failure=self._context.failure,
             stalled_index=self.sync.stalled_index(),
             # The end of a joint state needs no majority that is not needed already.
             changing=not pending <= {"FINALIZE", "ROLLBACK"},

@@ -118,6 +118,7 @@ class NodeContext:
         self.counters = Counters()
         self.refusals: Counter[Reason] = Counter()  # Messages of peers that were refused.
         self.failed = False
+        self.failure = ""  # Its text, if an error has stopped the node.
         self.closing = False
         self._scheduled = False
 

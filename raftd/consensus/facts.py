@@ -67,6 +67,7 @@ class Facts:
     apply_lag_max: int = 0
     # Seconds left of the TLS files whose renewal is overdue; see `RENEWAL`.
     expiring: Mapping[str, int] = field(default_factory=dict)
+    failure: str = ""  # The error that has stopped this node.
 
     @property
     def voter_sets(self) -> list[frozenset[int]]:

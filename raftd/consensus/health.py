@@ -70,6 +70,10 @@ class Health:
 
 def judge(facts: Facts) -> Health:
     """Return the health of the cluster."""
+    if facts.failure:
+        what, advice = f"has failed: {facts.failure}", "remove the cause, and start it again"
+        failed = Problem(Cause.FAILED, State.UNHEALTHY, what, advice, facts.node_id)
+        return Health(State.UNHEALTHY, 0, 0, (failed,))
     if facts.status is not MemberStatus.MEMBER:
         return Health(State.UNHEALTHY, 0, 0, (why_no_leader(facts),))
     leader = _working_leader(facts)

@@ -40,7 +40,7 @@ from raftd.consensus.validate import NOT_ON_LINKS, RELAYED, Reason
 from raftd.failpoints import hit
 from raftd.state_machine.applier import Applied
 from raftd.telemetry.logger import Log
-from raftwire.errors import AdminError, Code, HelloRefused
+from raftwire.errors import AdminError, Code, HelloRefused, encodable
 
 T = TypeVar("T")
 
@@ -122,6 +122,7 @@ class RaftLoop(NodeContext):
         """Stop permanently: no answer of this node can be trusted after ``error``."""
         if not self.failed:
             self._halt()
+            self.failure = encodable(str(error)) or type(error).__name__
             self.owner.failed(error)
 
     def _halt(self) -> None:

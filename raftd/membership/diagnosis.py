@@ -68,6 +68,8 @@ class Diagnosis:
         if peer_id in self.absent:
             return self.absent[peer_id][0]
         link = self._outbound.link(peer_id)
+        if link is None and self.node.failure:
+            return "this node has failed"
         if link is None:
             return self.not_listening or "its address is not known"
         seconds = self.node.loop.time() - link.state.since

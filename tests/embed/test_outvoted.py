@@ -460,6 +460,7 @@ def test_a_node_that_fails_to_load_the_new_state_is_not_repaired(start, monkeypa
     member = node._node._running()
     with monkeypatch.context() as patch:
         patch.setattr(ObjectMachine, "open", lambda *_: 1 / 0)
+        patch.setattr(member.peers, "close", lambda: None)  # Reports arrive before it hangs up.
         with pytest.raises(raftd.AdminError, match="stopped during its repair"):
             node.client.repair()
     member.loop.call_soon_threadsafe(member.witnesses.send_reports)

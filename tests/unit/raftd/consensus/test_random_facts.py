@@ -104,6 +104,7 @@ def random_facts(rng: Random) -> Facts:
         apply_lag=rng.randrange(10),
         apply_lag_max=rng.choice([0, 8]),
         expiring={what: rng.randint(-9, 9) ** 7 for what in some(rng, RENEWAL)},
+        failure="a disk error" * (rng.random() < 0.01),
     )
 
 
