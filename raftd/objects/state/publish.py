@@ -17,7 +17,16 @@ from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.format.keys import key_of_row
 from raftd.objects.format.rows import with_present_defaults
 from raftd.objects.format.schemas import Schema, id_of
-from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below, sets_in
+from raftd.objects.format.tables import (
+    DELETED,
+    DICT,
+    OBJECT,
+    STAMP,
+    Table,
+    is_below,
+    row_at,
+    sets_in,
+)
 from raftd.objects.state.base import (
     VIEWS,
     Place,
@@ -247,7 +256,8 @@ def _adapt_unstored(state: State, within: str = "") -> None:
     with using_schemas(state.schemas):
         for path in (each for each in state.unstored - {within} if is_below(each, within)):
             parent, _, name = path.rpartition(".")
-            own = state.initial[parent].rows[name]
+            if (own := row_at(state.initial, path)) is None:  # Its name has a dot.
+                continue
             state.tables[parent].rows[name] = with_present_defaults(own)
             if own in VIEWS:
                 rows = _adapted(state.initial[path], own, is_set=path in sets)
