@@ -74,10 +74,21 @@ def abandoned(state: State, members: Sequence[Features]) -> list[str]:
     recorded = shapes.recorded(state)
     partial = _partial(*members) if recorded else {}
     changed = [at for at in partial if at in recorded and crc32(recorded[at]) not in partial[at]]
-    if not changed:
+    if not changed or _keeps_former_default(state, members):
         return []
     around = [path for path in partial if any(is_below(at, path) for at in changed)]
     return sorted(at for at in recorded if any(is_below(at, path) for path in around))
+
+
+def _keeps_former_default(state: State, members: Sequence[Features]) -> bool:
+    """Return whether a default waits for members that lack its field; see `schemas.successor`."""
+    for name, schema in state.schemas.items():
+        having = [each[name].parts for each in map(recording.announced, members) if name in each]
+        for key, part in schema.parts.items():
+            found = [parts[key].default for parts in having if key in parts]
+            if part.default and 0 < len(found) < len(having) and part.default not in found:
+                return True
+    return False
 
 
 @cached_by_features

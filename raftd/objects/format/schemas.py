@@ -202,8 +202,8 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
     found = [member.parts[key] for member in members if key in member.parts]
     if found and found.count(part) == len(found):
         return part
-    # An instance in it may have a new field, which only members without this one would store.
-    is_early = 0 < len(found) < len(members) and part.default and has_class(found[0].default)
+    # Members without the field use its default too, also to look up the items of a set.
+    is_early = 0 < len(found) < len(members) and part.default
     if len({_default_in(each) for each in found}) == 1 and not is_early:
         part = part._replace(**dict(zip(_DEFAULT, _default_in(found[0]), strict=True)))
     # With a hash, stored keys rely on it.
