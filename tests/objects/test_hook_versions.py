@@ -273,10 +273,10 @@ def test_a_member_without_the_class_stops_at_an_argument_in_a_later_version():
 
     cluster = Cluster(source(kinds.Field("b", "0")))
     caller, other, late = cluster.nodes
-    cluster.call(caller, "set", "item", caller.program.enter().Item(1))
+    cluster.call(caller, "set", "item", caller.program.enter().Item(1, 5))
     late.is_up, disk = False, late.checkpoint()
     caller.start(Program(source()), caller.checkpoint())
-    # The carried field makes the caller send version 2, but members store version 1.
+    # The carried field makes the caller send version 2.
     cluster.call(caller, "set", "wrapper", caller.program.enter().Wrapper(caller.root["item"]))
     late.start(Program(source(hooks="")), disk)
     cluster.catch_up(late)

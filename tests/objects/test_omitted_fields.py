@@ -13,7 +13,7 @@ from tests.objects.trials import each_trial
 pytestmark = pytest.mark.usefixtures("declared")
 
 
-@each_trial(omitted, "tuple, on 3 .*(required|written back)")
+@each_trial(omitted, "tuple, on 3 .*(required|written back)", "named tuple: .*(constant|exported)")
 def test_new_and_stored_values_after_a_removal(trial, arguments):
     trial(*arguments)
 

@@ -353,12 +353,14 @@ class _Admission:
                 yield "(the value that a call has taken or stored last)", data, version
 
     def _changed_hooks(self, form: classes.Hooks) -> str:
-        for where, data, version in self._samples(form):
-            with localcontext(DECIMAL_CONTEXT):
-                why = _reproduce(form, data, version, where)
-            # Arguments and initial items were tried in the decimal context of the program.
-            if why and _reproduce(form, data, version, where):
-                return why
+        # As in an entry, where an instance that ``encode`` makes gets the fields that it lacks.
+        with using(features_at(SCHEMAS_VERSION)):
+            for where, data, version in self._samples(form):
+                with localcontext(DECIMAL_CONTEXT):
+                    why = _reproduce(form, data, version, where)
+                # Arguments and initial items were tried in the decimal context of the program.
+                if why and _reproduce(form, data, version, where):
+                    return why
         return ""
 
     def try_version(self, form: classes.Hooks) -> Iterator[str]:

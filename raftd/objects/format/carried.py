@@ -38,6 +38,7 @@ class Carried(NamedTuple):
     unusual: frozenset[str] = frozenset()  # Those that do not have their default.
     # Those that ``dataclasses.replace`` gives their default again.
     uncopied: frozenset[str] = frozenset()
+    usual: frozenset[str] = frozenset()  # Those with their recorded default, as in a new instance.
 
 
 NOTHING: Final = Carried({}, {})
@@ -137,6 +138,10 @@ def _reducing(original: Any) -> Callable[..., Any]:
         reduced, carried = _unlisted(original, self, protocol), carried_by(self)
         if carried is NOTHING or isinstance(reduced, str):
             return reduced
+        if protocol == 2:  # YAML asks for it, and needs a factory with a name.
+            is_plain = carried.values.keys() <= carried.usual and not applying.version
+            whole = _rebuild, (carried, reduced[0], *reduced[1]), *reduced[2:]
+            return reduced if is_plain else whole
         return functools.partial(_rebuild, carried, reduced[0]), *reduced[1:]
 
     return reduce
@@ -175,12 +180,13 @@ class _FieldsOf(dict[str, Any]):
 def _replaced(instance: Any) -> Carried:
     """Return the fields that ``dataclasses.replace`` would pass on if the class had them."""
     _count_listing(instance, -1)
-    values, distinct, unusual, uncopied = carried_by(instance)
+    values, distinct, unusual, uncopied, usual = carried_by(instance)
     return Carried(
         {name: value for name, value in values.items() if name not in uncopied},
         {name: place for name, place in distinct.items() if name not in uncopied},
         unusual - uncopied,
         uncopied,
+        usual - uncopied,
     )
 
 

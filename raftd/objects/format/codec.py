@@ -35,7 +35,7 @@ from raftd.objects.format.instances import Stored
 from raftd.objects.format.nesting import parse_without_stack
 from raftd.objects.format.notes import CARRIED, EXACT, NAMES, VERSION
 from raftd.objects.format.placeholders import Unknown
-from raftd.objects.format.schemas import OPEN_MODEL, RECORDS, Schema
+from raftd.objects.format.schemas import OPEN_MODEL, RECORDS, Schema, has_class
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet, in_order
 
 TAG: Final = "$raftd"
@@ -477,7 +477,7 @@ class _Encoder:
             fields = {key: self.convert(data[key]) for key in sorted(data)}
             if schema is not None:
                 return {TAG: ["class", [name, fields]]}
-            return self._unrecorded(form, fields, carried.carried_by(value))
+            return self._unrecorded(form, data, fields, carried.carried_by(value))
         if VERSION in notes and not (applying.features.records_schemas or applying.compares_hooks):
             raise Unstorable(
                 f"{self._where} holds a {name} that only version {notes[VERSION]} of its hooks can"
@@ -502,13 +502,13 @@ class _Encoder:
         return {TAG: ["class", [name, converted]], **notes}
 
     def _unrecorded(
-        self, form: classes.Record, fields: dict[str, Any], kept: carried.Carried
+        self, form: classes.Record, data: Any, fields: dict[str, Any], kept: carried.Carried
     ) -> dict[str, Any]:
         """Convert an instance so that a reader need not know its defaults and carried fields."""
         defaults = {
             name: fields.pop(name)
             for name in list(fields)
-            if name in form.defaults and _is_default(fields[name], form.defaults[name])
+            if name in form.defaults and _is_default(data[name], fields[name], form.defaults[name])
         }
         payload = [form.name, fields, *([_defaults_part(_dumps(defaults))] if defaults else [])]
         foreign = kept.values and sorted(kept.values.keys() - form.name_set)
@@ -518,7 +518,10 @@ class _Encoder:
             name: fields.pop(name) if name in fields else self.convert(kept.values[name])
             for name in foreign
         }
-        return {TAG: ["class", payload], CARRIED: _dumps(values)}
+        for name in () if self._tries else kept.usual:  # In comparisons it is like a new one.
+            if name not in data or data[name] is kept.values[name]:
+                del values[name]
+        return {TAG: ["class", payload], **({CARRIED: _dumps(values)} if values else {})}
 
     def _as_released(self, form: classes.Hooks, data: Any, whole: Any) -> Any:
         """Return what ``decode`` leaves of its argument, as 0.3.0 stores it, if it is readable."""
@@ -539,9 +542,12 @@ def _defaults_part(text: str) -> dict[str, Any]:
     return {TAG: ["defaults", text]}
 
 
-def _is_default(converted: Any, default: Any) -> bool:
+def _is_default(value: Any, converted: Any, default: Any) -> bool:
     with suppress(Unstorable):
         other = _Encoder("", False, True, True, True, math.inf).convert(default)
+        if other and converted != other and not (is_scalar(other) or applying.features.in_entry):
+            # It may differ only in the defaults that its instances carry.
+            return has_class(text := _dumps(other)) and text_of(value) == text
         # The text tells 1 from True, and 0.0 from -0.0.
         return bool(converted == other) and _dumps(converted) == _dumps(other)
     return False

@@ -92,7 +92,7 @@ def _lowest_version(form: classes.Hooks, value: Any, text: Text, parse: Parse) -
     def is_lossless(version: int, whole: str | None) -> bool:
         if (stored := written(value, version)) is None:
             return False
-        again = form.read(parse(stored), version)
+        again = form.read(new_value(stored, parse), version)
         # If the newest version cannot store the value, it cannot tell what is lost either.
         return _is_same(value, again, {}) if whole is None else written(again, newest) == whole
 
@@ -361,7 +361,8 @@ def _to_carry(
         for name in values
         if not (parts[name].is_copied if name in parts else form.stored_name(name) == name)
     )
-    return carried.Carried(values, distinct, frozenset(unusual), uncopied)
+    usual = frozenset(values.keys() & parts.keys()) - unusual
+    return carried.Carried(values, distinct, frozenset(unusual), uncopied, usual)
 
 
 def schema_of(value: Any) -> Schema | None:
