@@ -105,6 +105,7 @@ class ObjectMachine(StateMachine):
         self._recent_commands: OrderedDict[int, tuple[int, str]] = OrderedDict()
         self._abilities = Abilities(state)
         self._settled: object = None  # The schemas, features and limit with which none was due.
+        self._due: bytes | None = None  # The last result of `_raftd_next_command`.
         self._queries = Queries(state)
 
     # --- loading ------------------------------------------------------------------------------
@@ -199,7 +200,8 @@ class ObjectMachine(StateMachine):
         return self._abilities.cluster_version_needed(command)
 
     def frees_space(self, command: bytes) -> bool:
-        return self._abilities.frees_space(command)
+        # Removals may be waiting for it.
+        return command == self._due or self._abilities.frees_space(command)
 
     def _raftd_shortfall(self, members: list[frozenset[str]], features: frozenset[str]) -> str:
         return self._abilities.shortfall(members, features)
@@ -220,10 +222,14 @@ class ObjectMachine(StateMachine):
             return None
         state, each = self.state, list(members)
         given = state.schemas, each, entry_bytes
-        if given != self._settled and (command := recording.next_command(state, each, entry_bytes)):
-            return command
-        self._settled = given
-        return initial.next_command(state, each, is_starting=self.is_initializing)
+        command = (
+            None if given == self._settled else recording.next_command(state, each, entry_bytes)
+        )
+        if command is None:
+            self._settled = given
+            command = initial.next_command(state, each, is_starting=self.is_initializing)
+        self._due = command
+        return command
 
     # --- applying -----------------------------------------------------------------------------
 
