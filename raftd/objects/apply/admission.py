@@ -25,7 +25,7 @@ from raftd.objects.format.features import (
     using,
     using_schemas,
 )
-from raftd.objects.format.instances import Stored, normalize, notes_in
+from raftd.objects.format.instances import Stored, normalize, notes_in, tried
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
@@ -116,6 +116,7 @@ class _Admission:
                 yield self._renamed_class(name, schema, own)
                 continue
             yield schemas.conflict(name, schema, own[name])
+            yield from self._returning(name, schema, own[name])
             for key, part in schema.parts.items():
                 default = own[name].parts.get(key, part).default
                 if default and part.default not in (None, default):
@@ -144,6 +145,35 @@ class _Admission:
                     yield self._hidden_extra(name, key)
             if isinstance(form, classes.Record) and schema.family == schemas.DATACLASS:
                 yield from self._name_clashes(form, schema, own[name])
+
+    def _returning(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
+        """Check a class or a field that no member has had for a while; its values have stayed."""
+        retired = [key for key, part in schema.parts.items() if part.is_retired]
+        is_whole, has_fields = len(retired) == len(schema.parts), schema.family in schemas.RECORDS
+        for key in retired:
+            if is_whole and not has_fields and key not in own.parts:
+                yield self._missing_part(name, schema, key)
+            # A whole record may return in an unchanged program that imports it only at times.
+            if has_fields and not is_whole and key in own.parts:
+                yield _without_objects(self._unreadable_field, name, schema, key)
+
+    def _unreadable_field(self, name: str, schema: Schema, key: str) -> str:
+        """Look for a former value at which a method would stop this member."""
+        part = schema.parts[key]
+        places = dict.fromkeys((part.default, part.unvalidated), "its recorded default")
+        for where, (_, data, _), _ in self._instances(name):
+            text = json.dumps(data[key]) if key in data else part.first
+            if schemas.has_class(text):
+                places.setdefault(text, f"a value in {where}")
+        for text, where in places.items():
+            if text and (found := placeholders.find(tried(parse_text, text))) is not None:
+                field = classes.BY_NAME[name].own_name(key)
+                return (
+                    f"an earlier release had the field {name}.{key}, and this program cannot read"
+                    f" the {found._raftd_payload[0]} in {where}; declare that class as it was, or"
+                    f" store the field anew with raftd.storable(renamed={{{field!r}: '{key}2'}})"
+                )
+        return ""
 
     def _merged_keys(self, name: str, schema: Schema, own: Schema) -> str:
         """Look for a member whose other value makes it equal to a plain key beside it."""

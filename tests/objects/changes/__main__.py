@@ -35,6 +35,7 @@ from tests.objects.changes import (
     pydantic_defaults,
     reach,
     reads,
+    returns,
     subclasses,
     unnamed_bits,
 )
@@ -77,6 +78,7 @@ def _trials(options):
             *omitted.trials(),
             *operators.trials(),
             *pydantic_defaults.trials(),
+            *(returns.trials() if CLUSTER_VERSION >= 4 else ()),
             *subclasses.trials(),
             *unnamed_bits.trials(),
         ):

@@ -1,0 +1,19 @@
+"""A field cannot return without the classes of its former values."""
+
+import pytest
+
+from tests.objects.changes import returns
+from tests.objects.trials import each_trial
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+
+@each_trial(returns, "named tuple returns without its enum", "a member, which another")
+def test_each_place_of_a_former_value(trial, arguments):
+    trial(*arguments)
+
+
+@pytest.mark.sample(4)
+@each_trial(returns)
+def test_every_kind_of_class_and_value(trial, arguments):
+    trial(*arguments)
