@@ -133,7 +133,7 @@ class Watch:
             if not (paths := visit.end()):
                 continue
             changed.add(key)
-            if state.row(join(*key)) is not None:
+            if state.row_of(*key) is not None:
                 state.handed_out.add(key)
             elif key in self._used:
                 state.untraced[key] = (visit.former(),)
@@ -234,7 +234,7 @@ class Watch:
         """Return the keys of an object's ``__dict__``, as this read is to see them."""
         names = dict.fromkeys(own, True)
         for key, before in list(self._state.untraced.items()):
-            if key[0] == path and self._hides(key) and self._state.row(join(*key)) is None:
+            if key[0] == path and self._hides(key) and self._state.row_of(*key) is None:
                 names[key[1]] = bool(self._hidden.get(key, before))
         return [name for name, is_there in names.items() if is_there]
 
@@ -419,7 +419,7 @@ def _attributes(instance: Stateful, state: State, path: str) -> dict[str, Any]:
     elif applying.version and _working_copy(instance) is not None:
         names = partial(list, own)
     else:
-        state.handed_out.update((path, name) for name in list(own) if state.row(join(path, name)))
+        state.handed_out.update((path, name) for name in list(own) if state.row_of(path, name))
         for name in list(own):
             _forget_aids(state, (path, name))
         return own
@@ -428,7 +428,7 @@ def _attributes(instance: Stateful, state: State, path: str) -> dict[str, Any]:
         return get_attribute(instance, name, lambda _, key: own[key])
 
     def assign(name: str, *value: Any) -> bool:
-        is_stored = state.row(join(path, name)) is not None
+        is_stored = state.row_of(path, name) is not None
         is_cache = name in layout(type(instance)).caches
         if is_stored:
             state.handed_out.add((path, name))
@@ -448,7 +448,7 @@ def around(hook: Callable[[Any, str], Any]) -> Callable[[Any, str], Any]:
     def get(instance: Stateful, name: str) -> Any:
         scope = _own(instance, "_raftd")
         if applying.version and type(scope) is Place and not name.startswith(("__", "_raftd")):
-            row, copy = scope.state.row(join(scope.path, name)), _working_copy(instance)
+            row, copy = scope.state.row_of(scope.path, name), _working_copy(instance)
             if copy is not None and (name in copy._raftd.assigned or (row and row[:1] != b"@")):
                 return get_attribute(instance, name)  # It runs the hook on the working copy.
         value = hook(instance, name)
@@ -472,7 +472,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
     if not isinstance(place, Place):
         return False
     state, path = place
-    is_stored = state.row(join(path, name)) is not None
+    is_stored = state.row_of(path, name) is not None
     if applying.version and _working_copy(instance) is not None:
         # The program's own ``__setattr__`` has run by now, or was bypassed on purpose.
         if _assign_in_call(BUILT_IN[PLAIN_OBJECT], instance, name, *value):
@@ -522,7 +522,7 @@ def _assign_in_call(kind: Any, instance: Stateful, name: str, *value: Any) -> bo
     place = _own(instance, "_raftd")
     if type(place) is not Place or (copy := _working_copy(instance)) is None:
         return False
-    if name[0] == "_" and place.state.row(join(place.path, name)) is None:
+    if name[0] == "_" and place.state.row_of(place.path, name) is None:
         return False
     if value and isinstance(value[0], Stateful) and in_call(value[0]) is not None:
         value = (in_call(value[0]),)  # It moves a nested object.

@@ -9,7 +9,6 @@ from functools import lru_cache
 from types import BuiltinMethodType, MethodType, MethodWrapperType
 from typing import Any
 
-from raftd.objects.format.calls import join
 from raftd.objects.format.codec import decode
 from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.state.base import Scope, Stateful, dict_of, layout
@@ -123,7 +122,7 @@ def note_parts(state: State, used: set[Attribute]) -> None:
 
 def is_filled(state: State, key: Attribute) -> bool:
     """Return whether the program's object has another value than a call would get."""
-    row = state.row(join(*key))
+    row = state.row_of(*key)
     if row is None or key not in state.handed_out:
         return key in state.untraced
     with using_schemas(state.schemas):

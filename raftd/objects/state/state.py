@@ -96,6 +96,11 @@ class State:
         table = self.tables.get(parent)
         return None if table is None else table.rows.get(name)
 
+    def row_of(self, parent: str, name: str) -> bytes | None:
+        """The same for an attribute whose name may have a dot."""
+        table = self.tables.get(parent)
+        return None if table is None else table.rows.get(name)
+
     def initial_rows(self, path: str, marker: bytes) -> dict[str, bytes]:
         """Return the attributes that ``__init__`` gives an object of this kind at ``path``."""
         tables = self.initial or {}

@@ -31,8 +31,11 @@ _PLACES = {
     "small": ("self._table = [{}]", "self._table[0]"),
     "large": ("self._table = {{0: {}, 1: [0] * 6}}", "self._table[0]"),
     "stored": ("self.table = [[{}], *range(6)]", "self.table[0][0]"),
+    "stored with a dot": ("vars(self)['a.b'] = [[{}], *range(6)]", "getattr(self, 'a.b')[0][0]"),
 }
-CASES = [each for each in product(_CHANGES, _PLACES) if each[0] in _STORABLE or each[1] != "stored"]
+CASES = [
+    each for each in product(_CHANGES, _PLACES) if each[0] in _STORABLE or "stored" not in each[1]
+]
 
 
 def compare(change, place):
