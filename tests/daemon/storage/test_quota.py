@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
@@ -16,7 +18,12 @@ SIZE = 800_000
 
 
 def used(node: Node) -> int:
-    return sum(path.stat().st_blocks * 512 for path in node.data_dir.rglob("*") if path.is_file())
+    total = 0
+    for folder, _, names in os.walk(node.data_dir):
+        for name in names:
+            with suppress(FileNotFoundError):  # The node deletes files meanwhile.
+                total += Path(folder, name).stat().st_blocks * 512
+    return total
 
 
 def accepted(client: Client, key: str, value: bytes) -> bool:
