@@ -113,7 +113,7 @@ def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
     link, path = state.link, join(parent, name)
     if name in layout(kind).local:
         return _own(instance, name)
-    is_state = state.row(path) or name in layout(kind).item_tables
+    is_state = state.row_of(parent, name) or name in layout(kind).item_tables
     if path in state.objects:
         # Most are never replaced, and `await shop.stock.set.aio()` must not block for a request.
         if link.assigned.isdisjoint((name, _ANY_NAME)):

@@ -231,7 +231,7 @@ class _Collector:
             is_collection = value._raftd_marker != PLAIN_OBJECT
             foreign = _has_another_owner(value, (_state_of(instance),))
             return is_collection and id(value) not in self._seen and not foreign
-        return binding is not None and binding.state.row(join(binding.path, name)) is not None
+        return binding is not None and binding.state.row_of(binding.path, name) is not None
 
     def _take_along(self, instance: Stateful, scope: Scope, path: str) -> None:
         """Have the private attributes of a moved object stored, if those at ``path`` differ."""

@@ -93,8 +93,7 @@ class State:
     def row(self, path: str) -> bytes | None:
         """Return the row of the attribute at ``path``."""
         parent, _, name = path.rpartition(".")
-        table = self.tables.get(parent)
-        return None if table is None else table.rows.get(name)
+        return self.row_of(parent, name)
 
     def row_of(self, parent: str, name: str) -> bytes | None:
         """The same for an attribute whose name may have a dot."""

@@ -76,8 +76,12 @@ class ObjectTransaction:
     def row(self, path: str) -> bytes | None:
         """Return the row of the attribute at ``path``."""
         parent, _, name = path.rpartition(".")
+        return self.row_of(parent, name)
+
+    def row_of(self, parent: str, name: str) -> bytes | None:
+        """The same for an attribute whose name may have a dot."""
         draft = self.drafts.get(parent)
-        return self.state.row(path) if draft is None else draft.get(name)
+        return self.state.row_of(parent, name) if draft is None else draft.get(name)
 
     def changed_drafts(self) -> Drafts:
         """Return the drafts with changes, each after those of the objects that contain it."""
@@ -158,7 +162,7 @@ class ObjectTransaction:
         if (untraced := self.state.untraced.get((scope.path, name))) is not None:
             self.stale.append((scope.path, name))
             own = {name: untraced[0]} if untraced else {}
-        if name[:1] != "_" or name not in own or self.row(join(scope.path, name)) is not None:
+        if name[:1] != "_" or name not in own or self.row_of(scope.path, name) is not None:
             return
         if name in layout(type(original)).caches and not caches.is_lent(
             self.state, (scope.path, name), own[name], self.where(join(scope.path, name))
