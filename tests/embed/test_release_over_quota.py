@@ -29,7 +29,7 @@ def test_removals_are_accepted(start, monkeypatch, change, size):
         return kind(*[1] * len(fields))
 
     item = job()
-    cluster = start(Jobs, size, call_timeout=5)
+    cluster = start(Jobs, size)
     cluster[1].add(item)
     cluster.sync()
     store = cluster.node(1)._node._member.store

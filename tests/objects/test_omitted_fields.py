@@ -1,7 +1,5 @@
 """A new instance without a recorded field has its present default, not that of older rows."""
 
-import tempfile
-
 import pytest
 
 import raftd
@@ -24,23 +22,22 @@ def test_every_kind_of_class_and_history(trial, arguments):
     trial(*arguments)
 
 
-def test_arguments_and_results_of_reads():
+def test_arguments_and_results_of_reads(short_dir):
     *earlier, last = omitted.sources("named tuple", "required")
-    with tempfile.TemporaryDirectory() as directory:  # Short enough for a socket.
-        place = directory, f"127.0.0.1:{free_port()}"
-        for source in earlier:
-            root = Program(source).module.Root()
-            with round_trips.node_of(raftd.BlockingNode, root, *place) as node:
-                node.ready()
-        module = Program(last).module
-        with (
-            round_trips.node_of(raftd.BlockingNode, root := module.Root(), *place) as node,
-            raftd.ObjectClient(f"{directory}/socket") as client,
-        ):
+    place = short_dir, f"127.0.0.1:{free_port()}"
+    for source in earlier:
+        root = Program(source).module.Root()
+        with round_trips.node_of(raftd.BlockingNode, root, *place) as node:
             node.ready()
-            for each in root, client.connect(module.Root(), "root"):
-                with pytest.raises(ValueError, match="Item") as raised:
-                    each.fail()
-                for item in module.Item(1), each.make(), raised.value.args[0]:
-                    assert each.others(item) == []
-                    assert each.known.contains.blocking(item)
+    module = Program(last).module
+    with (
+        round_trips.node_of(raftd.BlockingNode, root := module.Root(), *place) as node,
+        raftd.ObjectClient(f"{short_dir}/socket") as client,
+    ):
+        node.ready()
+        for each in root, client.connect(module.Root(), "root"):
+            with pytest.raises(ValueError, match="Item") as raised:
+                each.fail()
+            for item in module.Item(1), each.make(), raised.value.args[0]:
+                assert each.others(item) == []
+                assert each.known.contains.blocking(item)

@@ -40,9 +40,9 @@ from raftd.objects.state.visits import (
     LARGE_ITEMS,
     Aids,
     Saved,
+    StandIn,
     Trace,
     Visit,
-    _StandIn,
     can_change,
     is_large,
     unwrapped,
@@ -252,7 +252,7 @@ class Watch:
             aids = self._state.read_aids.setdefault(key, Aids())
             self._visits[key] = Visit(value, aids, can_reload=can_reload)
         if (lent := self._visits[key].lend((), value)) is not value:
-            representers.register(_StandIn, unwrapped)
+            representers.register(StandIn, unwrapped)
         return lent
 
     def set(self, instance: Stateful, key: Attribute, value: tuple[Any, ...]) -> bool:

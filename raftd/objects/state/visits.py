@@ -124,7 +124,7 @@ class Aids:
     def __init__(self) -> None:
         self.is_held: bool | None = None
         self.has_shared_parts: bool | None = None
-        self.stand_ins: dict[Path, _StandIn] = {}
+        self.stand_ins: dict[Path, StandIn] = {}
         self.whole: Saved | None = None  # Comparing is faster than copying.
         self.for_aliases: Saved | None = None  # Of a large value, for reads through other names.
         self._constant: Any = _ABSENT
@@ -181,7 +181,7 @@ class Visit:
         self._has_compared = self._is_withdrawn = False
         self._saved: dict[Path, tuple[Any, Saved]] = {}  # A part, and a copy from before its use.
         self._past, self._measured_at = _Past(), LARGE_ITEMS
-        self._lent: dict[int, _StandIn] = {}  # By the id of their container.
+        self._lent: dict[int, StandIn] = {}  # By the id of their container.
 
     def lend(self, path: Path, part: Any) -> Any:
         """Return a part of the value, or its stand-in."""
@@ -367,7 +367,7 @@ def _set_item(kind: Any, container: Any, key: Any, item: Any) -> None:
         kind.__setitem__(container, key, item)
 
 
-class _StandIn(ItemView):
+class StandIn(ItemView):
     """Outside a read it passes everything on to its container, and saves nothing."""
 
     _kind: Any  # The class of the container.
@@ -382,8 +382,8 @@ class _StandIn(ItemView):
         return cls._kind(*args, **kwargs)
 
     @classmethod
-    def _of(cls, part: Any, path: Path) -> "_StandIn":
-        made: _StandIn = cls._base.__new__(cls)
+    def _of(cls, part: Any, path: Path) -> "StandIn":
+        made: StandIn = cls._base.__new__(cls)
         made._part, made._path = part, path
         made._fill()
         return made
@@ -474,10 +474,10 @@ class _StandIn(ItemView):
 
 def unwrapped(value: Any) -> Any:
     """Return the container of a stand-in, or any other value itself."""
-    return value._whole() if issubclass(type(value), _StandIn) else value
+    return value._whole() if issubclass(type(value), StandIn) else value
 
 
-class _Dict(_StandIn):
+class _Dict(StandIn):
     _base: Any = dict
 
     def __iter__(self) -> Iterator[Any]:
@@ -560,7 +560,7 @@ class _Values(ValuesView[Any]):
         return repr(self._mapping._current().values())
 
 
-class _Sequence(_StandIn):
+class _Sequence(StandIn):
     def __getitem__(self, index: Any) -> Any:
         self._take_back()
         found, at = self._part[index], range(len(self._part))[index]
@@ -613,7 +613,7 @@ class _List(_Sequence):
         return NotImplemented  # Python goes on with ``+`` or ``+=`` of the other list.
 
 
-class _Set(_StandIn):
+class _Set(StandIn):
     def add(self, item: Any) -> None:
         if item not in self._part:
             self._write(item, item)
@@ -623,14 +623,14 @@ class _Set(_StandIn):
 
 
 def _passing_on(name: str) -> Callable[..., Any]:
-    def harmless(self: _StandIn, /, *args: Any, **kwargs: Any) -> Any:
+    def harmless(self: StandIn, /, *args: Any, **kwargs: Any) -> Any:
         self._take_back()
         if name not in ("__len__", "__contains__", "keys"):
             self._current()
-            args = tuple(a._current() if issubclass(type(a), _StandIn) else a for a in args)
+            args = tuple(a._current() if issubclass(type(a), StandIn) else a for a in args)
         return getattr(self._part, name)(*args, **kwargs)
 
-    def other(self: _StandIn, /, *args: Any, **kwargs: Any) -> Any:
+    def other(self: StandIn, /, *args: Any, **kwargs: Any) -> Any:
         whole = self._whole()
         try:
             result = getattr(whole, name)(*map(unwrapped, args), **kwargs)
@@ -638,7 +638,7 @@ def _passing_on(name: str) -> Callable[..., Any]:
         finally:
             self._fill()
 
-    def repeated(self: _StandIn, /, *args: Any, **kwargs: Any) -> Any:
+    def repeated(self: StandIn, /, *args: Any, **kwargs: Any) -> Any:
         whole = self._whole()
         given = list(map(unwrapped, args))
         again = given.copy()
