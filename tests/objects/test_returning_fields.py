@@ -1,4 +1,4 @@
-"""A field cannot return without the classes of its former values."""
+"""A release is refused if it cannot read the former values or default of a field."""
 
 import pytest
 
@@ -10,6 +10,11 @@ pytestmark = pytest.mark.usefixtures("declared")
 
 @each_trial(returns, "named tuple returns without its enum", "a member, which another")
 def test_each_place_of_a_former_value(trial, arguments):
+    trial(*arguments)
+
+
+@each_trial(returns, "named tuple changes a default", "a whole named tuple")
+def test_a_former_default_or_name(trial, arguments):
     trial(*arguments)
 
 

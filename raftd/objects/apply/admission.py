@@ -99,7 +99,7 @@ class _Admission:
     def obstacles(self) -> Iterator[str]:
         for path, instance in {**self._state.prototypes, "": self._state.objects[""]}.items():
             for name in sorted(layout(type(instance)).local):
-                if row_at(self._tables, join(path, name)) is not None:
+                if name in self._tables.get(path, Table()).rows:
                     yield (
                         f"{join(path, name)} is named in local=, but the cluster has stored it;"
                         " give the attribute of this process another name"
@@ -114,6 +114,7 @@ class _Admission:
                 )
             if name not in own:
                 yield self._renamed_class(name, schema, own)
+                yield from self._former_defaults(name, own)
                 continue
             yield schemas.conflict(name, schema, own[name])
             yield from self._returning(name, schema, own[name])
@@ -150,7 +151,11 @@ class _Admission:
         """Check a class or a field that no member has had for a while; its values have stayed."""
         retired = [key for key, part in schema.parts.items() if part.is_retired]
         is_whole, has_fields = len(retired) == len(schema.parts), schema.family in schemas.RECORDS
+        new = [key for key in own.parts if key not in schema.parts]
         for key in retired:
+            is_replaced = is_whole and has_fields and new and key not in own.parts
+            if is_replaced and any(self._instances(name)):
+                yield schemas.undeclared_rename(name, key, new[0])
             if is_whole and not has_fields and key not in own.parts:
                 yield self._missing_part(name, schema, key)
             # A whole record may return in an unchanged program that imports it only at times.
@@ -324,6 +329,21 @@ class _Admission:
                 " members before the other"
             )
         return ""
+
+    def _former_defaults(self, gone: str, own: dict[str, Schema]) -> Iterator[str]:
+        """Look for a class that is gone in the recorded defaults, which methods still get."""
+        for name in sorted(own.keys() & self._recorded.keys()):
+            for key, part in self._recorded[name].parts.items():
+                mine = own[name].parts.get(key)
+                if mine is None or mine.is_required or part.is_retired:
+                    continue
+                texts = filter(schemas.has_class, (part.default or "", part.unvalidated or ""))
+                if any(any(_walk(json.loads(text), gone, False)) for text in texts):
+                    yield (
+                        f"the class {gone} is gone, but methods get the former default of"
+                        f" {name}.{key} until all members have the new one; declare {gone} again,"
+                        " and remove it a release later"
+                    )
 
     def _missing_part(self, name: str, schema: Schema, key: str) -> str:
         part = schema.parts.get(key, schemas.Part())

@@ -13,6 +13,7 @@ from raftd.objects.apply import recording
 from raftd.objects.apply.persist import INITIAL_PATH
 from raftd.objects.apply.recording import Features
 from raftd.objects.format.calls import initialize_command, join
+from raftd.objects.format.schemas import keeps_default
 from raftd.objects.format.tables import DICT, OBJECT, STAMP, is_below, row_at
 from raftd.objects.state import shapes
 from raftd.objects.state.base import VIEWS
@@ -81,12 +82,12 @@ def abandoned(state: State, members: Sequence[Features]) -> list[str]:
 
 
 def _keeps_former_default(state: State, members: Sequence[Features]) -> bool:
-    """Return whether a default waits for members that lack its field; see `schemas.successor`."""
+    """Return whether a default waits for members that lack its field."""
     for name, schema in state.schemas.items():
-        having = [each[name].parts for each in map(recording.announced, members) if name in each]
+        having = [each[name] for each in map(recording.announced, members) if name in each]
         for key, part in schema.parts.items():
-            found = [parts[key].default for parts in having if key in parts]
-            if part.default and 0 < len(found) < len(having) and part.default not in found:
+            found = [each.parts[key].default for each in having if key in each.parts]
+            if part.default not in found and keeps_default(key, part, having):
                 return True
     return False
 

@@ -198,13 +198,19 @@ def follows(schema: Schema, recorded: Schema | None) -> bool:
     ]
 
 
+def keeps_default(key: str, part: Part, members: Sequence[Schema]) -> bool:
+    """Return whether a recorded default must stay, because only some members have its field.
+
+    The others use it too, also to look up the items of a set.
+    """
+    return bool(part.default) and 0 < sum(key in each.parts for each in members) < len(members)
+
+
 def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
     found = [member.parts[key] for member in members if key in member.parts]
     if found and found.count(part) == len(found):
         return part
-    # Members without the field use its default too, also to look up the items of a set.
-    is_early = 0 < len(found) < len(members) and part.default
-    if len({_default_in(each) for each in found}) == 1 and not is_early:
+    if len({_default_in(each) for each in found}) == 1 and not keeps_default(key, part, members):
         part = part._replace(**dict(zip(_DEFAULT, _default_in(found[0]), strict=True)))
     # With a hash, stored keys rely on it.
     if len({each.is_compared for each in found}) == 1 and not members[0].hashing:
@@ -238,12 +244,7 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
             for old, key in renamed[:1]
         )
     if lacked and gained:
-        return (
-            f"{name} has lost {lacked[0]} and gained {gained[0]}; if that is a rename, declare it"
-            f" with raftd.storable(renamed={{{gained[0]!r}: {lacked[0]!r}}}) (after several"
-            f" renames, map the present name to {lacked[0]!r}), otherwise run one change on all"
-            " members before the other"
-        )
+        return undeclared_rename(name, lacked[0], gained[0])
     aliases = own.aliases.intersection(lacked) | recorded.aliases.intersection(gained)
     if aliases and own.family not in RECORDS:
         alias = min(aliases)
@@ -279,6 +280,14 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
     )
     why = next(filter(None, changes), "")
     return why or _shared_key(name, recorded, own) or _reordered(name, recorded, own)
+
+
+def undeclared_rename(name: str, lost: str, gained: str) -> str:
+    return (
+        f"{name} has lost {lost} and gained {gained}; if that is a rename, declare it with"
+        f" raftd.storable(renamed={{{gained!r}: {lost!r}}}) (after several renames, map the present"
+        f" name to {lost!r}), otherwise run one change on all members before the other"
+    )
 
 
 def _shared_key(name: str, recorded: Schema, own: Schema) -> str:

@@ -1,8 +1,9 @@
-"""A field is rolled back, and returns in a release that cannot read its former values.
+"""A release cannot read the former values or default of a field, as when that field returns.
 
 The oracle: that release is refused at its start, and the remedies work. No member stops.
 """
 
+from functools import partial
 from itertools import product
 
 from tests.objects.changes import kinds
@@ -34,21 +35,63 @@ _LOSSES = {
 _PARTS = "a member", "a flag", "a version of hooks"  # Even a carried value keeps these.
 
 
+def _source(kind, declared, default="", options="", name="b"):
+    fields = [Field("a"), Field(name, default, type="typing.Any")][: 2 if default else 1]
+    record = kinds.record(kind, fields, options)
+    return f"{kinds.HEAD}{declared}{record}{_ROOT}USES = {bool(default)}"
+
+
+def _roll_out(cluster, source, count=3, method="use"):
+    for each in cluster.nodes[:count]:
+        each.start(Program(source), each.checkpoint())
+        cluster.prepare(each)
+        cluster.call(each, method)
+        if each.failure:
+            raise Wrong(f"a member has stopped: {each.failure}")
+
+
+def _roll_out_or_mend(cluster, source, *remedies, method="use"):
+    """Roll a release out, or the remedies if its first member is refused."""
+    node = cluster.nodes[0]
+    disk = node.checkpoint()
+    try:
+        node.start(Program(source), disk)
+    except Refused as error:
+        if "declare" not in str(error):
+            raise Wrong(f"it is refused: {error}") from None
+        node.start(Program(remedies[0]), disk)
+    else:
+        remedies = [source]
+    for each in remedies:
+        _roll_out(cluster, each, method=method)
+
+
+def _changed_default(kind, loss):
+    value, former, later = _LOSSES[loss]
+    cluster = Cluster(_source(kind, former, value))
+    cluster.call(cluster.nodes[0], "use")
+    last = _source(kind, later, "0")
+    steps = [former, ""] if loss == "the name of a class" else [former]
+    _roll_out_or_mend(cluster, last, *(_source(kind, each, "0") for each in steps), last)
+
+
+def _renamed_meanwhile(kind):
+    node = (cluster := Cluster(_source(kind, "", "0"))).nodes[0]
+    cluster.call(node, "held.set", "item", node.program.enter().Item(a=1, b=7))
+    _roll_out(cluster, kinds.HEAD + _ROOT, method="more.clear")
+    releases = [_source(kind, "", "0", each, name="c") for each in ("", "renamed={'c': 'b'}")]
+    _roll_out_or_mend(cluster, *releases, method="more.clear")
+    node.program.enter()
+    if (item := node.root.held["item"]).c != 7:
+        raise Wrong(f"the value has become {item}")
+
+
 def _returned(kind, loss, place):
     value, former, later = _LOSSES[loss]
-
-    def source(declared, default="", options=""):
-        fields = [Field("a"), Field("b", default, type="typing.Any")][: 2 if default else 1]
-        record = kinds.record(kind, fields, options)
-        return f"{kinds.HEAD}{declared}{record}{_ROOT}USES = {bool(default)}"
+    source = partial(_source, kind)
 
     def roll_out(*release, count=3):
-        for each in cluster.nodes[:count]:
-            each.start(Program(source(*release)), each.checkpoint())
-            cluster.prepare(each)
-            cluster.call(each, "use")
-            if each.failure:
-                raise Wrong(f"a member has stopped: {each.failure}")
+        _roll_out(cluster, source(*release), count)
 
     def store(text, name="held"):
         cluster.call(node, f"{name}.set", "item", eval(text, vars(node.program.enter())))
@@ -82,3 +125,7 @@ def trials():
     others = product(["dataclass"], _PARTS, ["another attribute"])
     for case in *product(kinds.RECORDS, _LOSSES, places), *others:
         yield "a field of a {} returns without {}, which {} needs".format(*case), _returned, case
+    for case in product(kinds.RECORDS, _LOSSES):
+        yield "a {} changes a default and loses {}".format(*case), _changed_default, case
+    for kind in kinds.RECORDS:
+        yield f"a whole {kind} returns with a renamed field", _renamed_meanwhile, (kind,)
