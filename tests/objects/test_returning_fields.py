@@ -18,6 +18,11 @@ def test_a_former_default_or_name(trial, arguments):
     trial(*arguments)
 
 
+@each_trial(returns, "a set has .* default .str. is r")
+def test_a_former_default_in_the_keys_of_a_set(trial, arguments):
+    trial(*arguments)
+
+
 @pytest.mark.sample(4)
 @each_trial(returns)
 def test_every_kind_of_class_and_value(trial, arguments):

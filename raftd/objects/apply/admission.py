@@ -335,15 +335,34 @@ class _Admission:
         for name in sorted(own.keys() & self._recorded.keys()):
             for key, part in self._recorded[name].parts.items():
                 mine = own[name].parts.get(key)
+                if self._makes_keys(gone, own[name], key, part):
+                    yield (
+                        f"the class {gone} is gone, but a ReplicatedSet needs its hooks to compare"
+                        f" {name}.{key} with a former default; declare {gone} as long as {name}"
+                    )
                 if mine is None or mine.is_required or part.is_retired:
                     continue
-                texts = filter(schemas.has_class, (part.default or "", part.unvalidated or ""))
-                if any(any(_walk(json.loads(text), gone, False)) for text in texts):
+                if _has_instance(gone, part.default, part.unvalidated):
                     yield (
                         f"the class {gone} is gone, but methods get the former default of"
                         f" {name}.{key} until all members have the new one; declare {gone} again,"
                         " and remove it a release later"
                     )
+
+    def _makes_keys(self, gone: str, own: Schema, key: str, part: schemas.Part) -> bool:
+        """Return whether a set may need hooks for a field, to make a subclass of a JSON type."""
+        schema, marker = self._recorded[gone], self._state.objects[""]._raftd_marker
+        if schema.family != schemas.HOOKS or not any(each.type for each in schema.parts.values()):
+            return False
+        is_implied = part.is_added if own.family == schemas.TUPLE else part.is_implied
+        first = part.first if is_implied else None
+        default = None if key in own.parts else part.default
+        return (
+            bool(own.hashing and part.is_compared)
+            and first != default  # Otherwise the key leaves the field out.
+            and _has_instance(gone, first, default)
+            and any(sets_in(each, marker) for each in (self._tables, self._state.initial or {}))
+        )
 
     def _missing_part(self, name: str, schema: Schema, key: str) -> str:
         part = schema.parts.get(key, schemas.Part())
@@ -452,6 +471,11 @@ def _without_objects(trial: Callable[..., str], *args: Any) -> str:
     with suppress(ProbeRefused), probing_defaults():
         return str(run_factory(lambda: trial(*args)))
     return ""
+
+
+def _has_instance(name: str, *defaults: str | None) -> bool:
+    texts = (text for text in defaults if text and schemas.has_class(text))
+    return any(any(_walk(json.loads(text), name, False)) for text in texts)
 
 
 def _hashed_in(row: bytes) -> Iterator[Any]:

@@ -12,7 +12,7 @@ from decimal import Decimal
 from enum import Enum
 from typing import Any, Final
 
-from raftd.objects.format import classes, instances, schemas
+from raftd.objects.format import classes, instances, placeholders, schemas
 from raftd.objects.format.codec import (
     Unstorable,
     decode,
@@ -120,6 +120,8 @@ def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any])
     for field, value in data.items():
         part = parts.get(field)
         if part and part.is_compared and (part.is_added or not is_tuple):
+            if applying.has_placeholders and _is_implied_instance(value, part):
+                continue
             key = _field_key(value)
             if not part.is_implied or key != _first_key(schema, field):
                 fields[field] = key
@@ -136,6 +138,13 @@ def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any])
         values = [_canonical(data[field]) for field, part in parts.items() if not part.is_added]
         return [*values, fields] if fields else values
     return {"class": name, "fields": fields}
+
+
+def _is_implied_instance(value: Any, part: schemas.Part) -> bool:
+    """Recognize a first default without making its key, which may need hooks that are gone."""
+    if not (part.is_implied and schemas.has_class(part.first)) or placeholders.find(value) is None:
+        return False
+    return text_of(value) == text_of(parse_text(part.first or "null"))
 
 
 def _first_key(schema: Schema, field: str) -> Any:

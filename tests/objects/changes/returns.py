@@ -34,6 +34,29 @@ _LOSSES = {
 }
 _PARTS = "a member", "a flag", "a version of hooks"  # Even a carried value keeps these.
 
+_SET = """
+    def __init__(self): self.held = raftd.ReplicatedSet()
+
+    @raftd.replicated
+    def use(self):
+        self.held.add(Item(a=1))
+        self.held.remove(Item(a=1))
+"""
+_SUBCLASS = "class Tag({0}): pass\nraftd.storable(Tag, encode={0}, decode=Tag)\n"
+_KEYS = {
+    **{base: ("Tag()", _SUBCLASS.format(base)) for base in ("str", "int", "tuple", "frozenset")},
+    "float in a tuple": ("(Tag(),)", _SUBCLASS.format("float")),
+    **{loss: _LOSSES[loss][:2] for loss in ("its enum", "its hooks", "the name of a class")},
+}
+# The default in each release; the last one lacks the class.
+_HISTORIES = {
+    "rolled back": ("", "{}", ""),
+    "removed": ("{}", "", ""),
+    "replaced": ("{}", "0", "0"),
+    "replaced and removed": ("{}", "0", "", ""),
+    "adopted and removed": ("0", "{}", "", ""),
+}
+
 
 def _source(kind, declared, default="", options="", name="b"):
     fields = [Field("a"), Field(name, default, type="typing.Any")][: 2 if default else 1]
@@ -73,6 +96,22 @@ def _changed_default(kind, loss):
     last = _source(kind, later, "0")
     steps = [former, ""] if loss == "the name of a class" else [former]
     _roll_out_or_mend(cluster, last, *(_source(kind, each, "0") for each in steps), last)
+
+
+def _in_keys(kind, key, history):
+    value, declared = _KEYS[key]
+
+    def source(declared, default):
+        return _source(kind, declared, default.format(value)).rpartition("USES =")[0] + _SET
+
+    first, *others, last = _HISTORIES[history]
+    cluster = Cluster(source(declared, first))
+    for default in others:
+        _roll_out(cluster, source(declared, default))
+    if history == "rolled back":
+        _roll_out(cluster, source("", last))
+    else:
+        _roll_out_or_mend(cluster, source("", last), source(declared, last))
 
 
 def _renamed_meanwhile(kind):
@@ -129,3 +168,5 @@ def trials():
         yield "a {} changes a default and loses {}".format(*case), _changed_default, case
     for kind in kinds.RECORDS:
         yield f"a whole {kind} returns with a renamed field", _renamed_meanwhile, (kind,)
+    for case in product(("frozen dataclass", "named tuple"), _KEYS, _HISTORIES):
+        yield "a set has a {} whose default ({}) is {}.".format(*case), _in_keys, case
