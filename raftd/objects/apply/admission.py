@@ -325,8 +325,8 @@ class _Admission:
         if alike or any(self._instances(name)):
             return (
                 f"the class {name} is gone and {(alike or new)[0]} is new; if that is a rename,"
-                f" declare it with raftd.storable(name={name!r}), otherwise run one change on all"
-                " members before the other"
+                f" declare it with raftd.storable(name={name!r}), otherwise declare {name} again,"
+                " and remove it in a later release, once no stored value has it"
             )
         return ""
 
@@ -346,7 +346,7 @@ class _Admission:
                     yield (
                         f"the class {gone} is gone, but methods get the former default of"
                         f" {name}.{key} until all members have the new one; declare {gone} again,"
-                        " and remove it a release later"
+                        " and remove it in a later release, once no stored value has it"
                     )
 
     def _makes_keys(self, gone: str, own: Schema, key: str, part: schemas.Part) -> bool:

@@ -82,6 +82,8 @@ def _roll_out_or_mend(cluster, source, *remedies, method="use"):
     except Refused as error:
         if "declare" not in str(error):
             raise Wrong(f"it is refused: {error}") from None
+        if "and remove it" in str(error) and "no stored value" not in str(error):
+            raise Wrong(f"the advice would stop members that use a value: {error}") from None
         node.start(Program(remedies[0]), disk)
     else:
         remedies = [source]
