@@ -13,6 +13,7 @@ import click
 
 from raftctl.errors import CtlError, from_file
 from raftctl.stdin import decoded
+from raftwire._folders import sync_dir, sync_parents
 
 if TYPE_CHECKING:
     from io import BufferedRandom
@@ -50,11 +51,8 @@ def new_file(path: Path, mode: int = 0o600) -> Iterator[BufferedRandom]:
             stream.flush()
             os.fsync(stream.fileno())
         temporary.replace(path)
-        folder = os.open(path.absolute().parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+        sync_dir(path.parent)
+        sync_parents(path.parent)
     except OSError as error:
         raise from_file(path, error) from None
     finally:

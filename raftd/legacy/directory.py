@@ -23,7 +23,7 @@ from raftd.legacy.replay import mark
 from raftd.legacy.state import CLOCK_MARK, CLUSTER_VERSION, InheritedState, upgraded
 from raftd.storage import keys
 from raftd.storage.bounds import SIDE_BOUNDS, Bounds, save_bounds
-from raftd.storage.data_dir import DB_DIR, DirectoryLock, bytes_in, check_data_dir, sync_dir
+from raftd.storage.data_dir import DB_DIR, DirectoryLock, bytes_in, check_data_dir
 from raftd.storage.identity import SIDE_IDENTITY, Identity, refuse_later_format, stored_identity
 from raftd.storage.kvstore import (
     ColumnFamily,
@@ -36,6 +36,7 @@ from raftd.storage.log_store import BOOTSTRAP_INDEX, SIDE_INITIALIZING, SIDE_REC
 from raftd.storage.records import decode_entry
 from raftd.storage.rocksdb import RocksStore
 from raftd.telemetry.logger import Log
+from raftwire._folders import sync_dir
 
 MIGRATION_DIR: Final = "db.migration"
 

@@ -8,7 +8,7 @@ from raft.eraftpb import ConfState, Entry, HardState
 from raftd.offline.recover import Plan, RecoveryRefused, recovered
 from raftd.storage import keys
 from raftd.storage.bounds import SIDE_BOUNDS, Bounds, save_bounds
-from raftd.storage.data_dir import DB_DIR, sync_dir, write_file
+from raftd.storage.data_dir import DB_DIR, write_file
 from raftd.storage.growth import SIDE_GROWTH
 from raftd.storage.identity import (
     SIDE_IDENTITY,
@@ -21,6 +21,7 @@ from raftd.storage.log_check import check_log
 from raftd.storage.log_store import SIDE_RECOVERING, LogStore
 from raftd.storage.records import encode_addresses
 from raftd.storage.timeline import TimelineState, bar_earlier_releases, load_timeline, save_timeline
+from raftwire._folders import sync_dir
 
 _LOG = ColumnFamily.LOG
 _META = ColumnFamily.META

@@ -21,8 +21,9 @@ from raftd.snapshot.format import (
     SnapshotRefused,
     StreamReader,
 )
-from raftd.storage.data_dir import exists, io_errors, sync_dir
+from raftd.storage.data_dir import exists, io_errors
 from raftd.storage.kvstore import UNREADABLE
+from raftwire._folders import sync_dir
 from raftwire.limits import MIB
 
 SUFFIX: Final = ".raftsnap"
@@ -169,6 +170,7 @@ class PartialFile:
         self.path.replace(path)
         hit("snapshot.renamed")
         sync_dir(path.parent)
+        sync_dir(path.parent.parent)  # The folder itself may be new.
         return SnapshotFile(name[:-_HASH_SUFFIX_DIGITS], path, size, sha256, header)
 
     def abort(self) -> None:

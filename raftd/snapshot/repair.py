@@ -26,9 +26,9 @@ from raftd.failpoints import hit
 from raftd.snapshot.files import SnapshotFile, SnapshotStore
 from raftd.snapshot.install import Stager
 from raftd.snapshot.make import SnapshotMaker
-from raftd.storage.data_dir import sync_dir
 from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
+from raftwire._folders import sync_dir
 from raftwire.errors import AdminError, Code, Outcome, in_lines
 
 SAVED_FOLDER: Final = "saved"

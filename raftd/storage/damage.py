@@ -14,8 +14,9 @@ import time
 from pathlib import Path
 from typing import Final
 
-from raftd.storage.data_dir import sync_dir, write_file
+from raftd.storage.data_dir import write_file
 from raftd.storage.kvstore import UNREADABLE, UNUSABLE, CorruptionError
+from raftwire._folders import sync_dir
 from raftwire.errors import in_lines
 
 _MARKER: Final = "damaged"

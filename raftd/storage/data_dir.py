@@ -12,6 +12,7 @@ from typing import Final
 
 from raftd.storage.host_faults import explain
 from raftd.storage.kvstore import DataDirError, LockedError, StoreReadError
+from raftwire._folders import sync_dir
 
 DB_DIR: Final = "db"
 LOCK_FILE: Final = "LOCK"
@@ -195,12 +196,3 @@ def write_file(directory: Path, name: str, data: bytes) -> None:
         os.fsync(fd)
     temporary.replace(directory / f"{name}.json")
     sync_dir(directory)
-
-
-def sync_dir(directory: Path) -> None:
-    """Fsync a directory, making file creations, renames and deletions durable."""
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)

@@ -42,7 +42,6 @@ from raftd.storage.data_dir import (
     exists,
     io_errors,
     is_initialized,
-    sync_dir,
     write_file,
 )
 from raftd.storage.growth import SIDE_GROWTH
@@ -62,6 +61,7 @@ from raftd.storage.kvstore import (
 from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
 from raftd.storage.sync_mark import SyncMark, read_sync_mark
+from raftwire._folders import sync_dir, sync_parents
 
 _KEYS: Final = "rocksdb.estimate-num-keys"
 _TABLE_PROPERTIES: Final = "rocksdb.aggregated-table-properties"
@@ -207,6 +207,7 @@ class RocksStore:
                     " forget votes and acknowledged entries; start the node on it, or give another"
                     " --data-dir; do not delete it: it may have the newest data"
                 )
+            sync_parents(path)
             write_file(path, INITIALIZING, b"{}\n")
             for name in ("identity", SIDE_INCOMPLETE, SIDE_GROWTH):
                 (path / f"{name}.json").unlink(missing_ok=True)
@@ -230,6 +231,7 @@ class RocksStore:
         with _locked(path) as lock:
             cls._require_database(path)
             refuse_damaged(path)
+            sync_parents(path)
             return cls(path, lock, torn=_torn_tail(path))
 
     @classmethod

@@ -117,6 +117,7 @@ RULES = {
             "raftwire.aio",
             "raftwire.lock",
             "raftwire.paths",
+            "raftwire._folders",
             *CONNECTIONS,
         ),
         # Keys are random, and the package imports its clients for type checkers.

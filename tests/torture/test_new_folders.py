@@ -1,0 +1,80 @@
+"""A power cut takes away no folder that holds acknowledged data, whoever made or moved it."""
+
+import errno
+import os
+import subprocess
+import sys
+from unittest import mock
+
+import pytest
+
+from raftd.snapshot.files import PartialFile
+from raftd.storage.data_dir import INITIALIZING
+from raftd.storage.kvstore import ColumnFamily
+from raftd.storage.rocksdb import RocksStore
+from raftwire._folders import sync_parents
+from tests.torture.power import ForgetfulDisk, missing
+
+
+@pytest.fixture(scope="module")
+def disk(tmp_path_factory):
+    if why_not := missing():
+        pytest.skip(why_not)
+    made = ForgetfulDisk(tmp_path_factory.mktemp("power") / "disk")
+    yield made
+    made.close()
+
+
+def _write(store, value):
+    batch = store.new_batch()
+    batch.put(ColumnFamily.META, b"key", value)
+    store.write(batch)
+    store.sync()
+    store.side_delete(INITIALIZING)
+    store.close()
+
+
+@pytest.mark.parametrize("origin", ["node", "operator", "moved", "link"])
+def test_a_data_directory(disk, tmp_path, origin):
+    path = disk.path / origin / "raftd" / "1"
+    if origin in ("operator", "link"):
+        path.mkdir(mode=0o700, parents=True)
+    if origin == "link":
+        (tmp_path / "link").symlink_to(path.parent)
+        path = tmp_path / "link" / "1"
+    _write(RocksStore.create(path), b"first" if origin == "moved" else b"last")
+    if origin == "moved":
+        path = path.rename(path.with_name("2"))
+        _write(RocksStore.open(path), b"last")
+    disk.forget()
+    store = RocksStore.open(path)
+    found = store.get(ColumnFamily.META, b"key")
+    store.close()
+    assert found == b"last"
+
+
+def test_the_first_snapshot(disk):
+
+    file = PartialFile(disk.path / "snapshots" / "first.tmp")
+    file.stream.write(b"state")
+    path = file.complete_as(bytes(32), mock.Mock(index=1, term=1)).path
+    disk.forget()
+    assert path.read_bytes() == b"state"
+
+
+def test_a_certificate_authority(disk):
+    folder = disk.path / "secrets" / "tls"
+    command = "raftctl", "tls", "init", "--cluster", "shop", "--dir", folder
+    subprocess.run([sys.executable, "-m", *command], check=True)
+    key = (folder / "ca.key").read_bytes()
+    disk.forget()
+    assert (folder / "ca.key").read_bytes() == key
+
+
+def test_a_folder_that_cannot_be_synced_is_skipped_but_not_a_failure(tmp_path):
+    with mock.patch.object(os, "fsync", side_effect=OSError(errno.EACCES, "denied")) as fsync:
+        sync_parents(tmp_path / "data")
+        assert fsync.call_count > 1
+        fsync.side_effect = OSError(errno.EIO, "failed")
+        with pytest.raises(OSError, match="failed"):
+            sync_parents(tmp_path / "data")
