@@ -4,6 +4,7 @@ import errno
 import os
 import subprocess
 import sys
+from itertools import pairwise
 from unittest import mock
 
 import pytest
@@ -78,3 +79,27 @@ def test_a_folder_that_cannot_be_synced_is_skipped_but_not_a_failure(tmp_path):
         fsync.side_effect = OSError(errno.EIO, "failed")
         with pytest.raises(OSError, match="failed"):
             sync_parents(tmp_path / "data")
+
+
+@pytest.mark.parametrize("is_absolute", [False, True])
+@pytest.mark.parametrize("below", ["", "data"])
+def test_each_link_that_leads_to_the_data(tmp_path, is_absolute, below):
+    """The forgetful disk has no symbolic links, so this looks at the calls."""
+    folders = [tmp_path / name / "raftd" for name in ("lib", "srv", "big")]
+    for folder in folders:
+        folder.mkdir(parents=True)
+    (folders[-1] / "1" / below).mkdir(parents=True)
+    for here, there in pairwise(folders):
+        (here / "1").symlink_to(there / "1" if is_absolute else os.path.relpath(there / "1", here))
+    synced = set()
+    with mock.patch.object(os, "fsync", lambda fd: synced.add(os.fstat(fd).st_ino)):
+        sync_parents(folders[0] / "1" / below)
+    assert synced >= {each.stat().st_ino for one in folders for each in (one, one.parent)}
+
+
+def test_a_link_that_only_the_kernel_can_follow(tmp_path):
+    """Such as /proc/PID/root, whose text is a path in another mount namespace."""
+    (tmp_path / "volume" / "data").mkdir(parents=True)
+    (tmp_path / "root").symlink_to("volume")
+    with mock.patch.object(os, "readlink", return_value=str(tmp_path / "not" / "here")):
+        sync_parents(tmp_path / "root" / "data")
