@@ -43,6 +43,10 @@ class Table:
         slots = {name: getattr(self, name) for name in self.__slots__}
         return None, slots | {"drafts": None, "listings": None}
 
+    def __setstate__(self, state: tuple[None, dict[str, Any]]) -> None:
+        for name in self.__slots__:  # A pickle of 0.3.0 lacks some.
+            setattr(self, name, state[1].get(name))
+
     def before_change(self) -> None:
         """Drop the cache, and let those who are reading the rows keep them as they are."""
         self.snapshot = None

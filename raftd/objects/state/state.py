@@ -150,12 +150,10 @@ class State:
         return {k: v for k, v in vars(self).items() if k not in uncopied}
 
     def __setstate__(self, attributes: dict[str, Any]) -> None:
-        vars(self).update(
-            attributes, lock=new_rlock(), _waiters=set(), replaced={}, holders={}, aliases={}
-        )
-        self.schemas = dict(applying.schemas)
-        self.trace_lock, self.watches = new_rlock(), set()
-        _STATES.add(self)
+        State.__init__(self, None)
+        vars(self).update(attributes, watches=set())
+        if "traces" not in attributes:  # Fingerprints of 0.3.0 have another form.
+            self.initial_private = {}
 
 
 def _after_fork() -> None:

@@ -9,6 +9,7 @@ caches.py   the usual private caches under reads, calls, restarts and snapshots
 callbacks.py  closures and listeners that read the object during random calls
 listings.py  lists and iterators of large collections, beside changes and threads
 exports.py  large containers in YAML, JSON and pickle
+pickles.py  objects without a node that release 0.3.0 has pickled
 missing.py  nested values that a member without their classes keeps or moves
 histories.py  several releases of a class that is in the defaults of another
 
