@@ -499,6 +499,9 @@ def test_a_change_wakes_only_the_watches_that_it_concerns(monkeypatch: pytest.Mo
 
     async def watch() -> None:
         loop, changes = asyncio.get_running_loop(), asyncio.Queue[None]()
+        # The clock stands still at first, or a pause of the process would wake all at once.
+        clock, start = loop.time, loop.time()
+        monkeypatch.setattr(loop, "time", lambda: start)
         node = SimpleNamespace(
             changed=changes.get, cluster=SimpleNamespace(outside=False, outvoted_at=0)
         )
@@ -523,6 +526,7 @@ def test_a_change_wakes_only_the_watches_that_it_concerns(monkeypatch: pytest.Mo
         woken, rest = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         assert sorted(waiting[each] for each in woken) == [b"0", b"7", b"7", b"71"]
         assert {each.result() for each in woken} == {12}
+        monkeypatch.setattr(loop, "time", clock)
         assert {await each for each in rest} == {16}
         assert await late == 16  # It has read everything before.
         # Changes that came before it waited did not concern it: its client is told all the same.
