@@ -440,8 +440,8 @@ def _refused(facts: RunningNode) -> Iterator[Finding]:
             "check the network cards, cables and proxies between the members",
         )
     for name, number in sorted(facts.status.counters.items()):
-        # That refusal is how a removed node learns of its removal, so every removal causes one.
-        if name == "refused_connection_removed_member":
+        # Sound members cause these: one that learns of its removal, and one that stops dialing.
+        if name in ("refused_connection_removed_member", "refused_connection_closed"):
             continue
         if name.startswith(("refused_connection_", "refused_message_")) and number:
             _, kind, reason = name.split("_", 2)

@@ -18,7 +18,7 @@ from raftd.telemetry.logger import Log
 from raftd.transport.checksums import SealedDecoder, is_intact, is_sealed, seal_frame
 from raftd.transport.dial import tune
 from raftd.transport.listen import listen
-from raftd.transport.local_users import refuse_other_users
+from raftd.transport.local_users import CLOSED, refuse_other_users
 from raftd.transport.refusals import Refusals
 from raftd.transport.tls import (
     HANDSHAKE_SECONDS,
@@ -128,7 +128,7 @@ class Connection(asyncio.Protocol):
             self._admission = self._inbound.security.admit(transport, 0, self.abort)
         except SecurityError as error:
             self._inbound.count(error.reason, str(error), self.peer)
-            if self._inbound.security.server is not None:
+            if self._inbound.security.server is not None and error.reason != CLOSED:
                 self.tls_failed(str(error))
             transport.abort()
             return

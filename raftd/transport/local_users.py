@@ -30,19 +30,24 @@ _ANSWER: Final = struct.Struct("=4xH10x xB2x48x12xI")
 UNKNOWN: Final = -1
 """The uid of a local peer that has closed its socket, so that its user is unknown."""
 
+CLOSED: Final = "closed"
+"""The reason for refusing that peer. It may be a port probe, or a member that has given up."""
+
 
 def refuse_other_users(transport: asyncio.BaseTransport) -> None:
     """Raise SecurityError if a local peer runs as neither root nor this process's user."""
     peer, own = (transport.get_extra_info(name) for name in ("peername", "sockname"))
     if peer is None and transport.get_extra_info("socket") is not None:
         # The bytes that it sent before the reset could still be read.
-        raise SecurityError("the connection was reset before its user could be checked", "user")
+        raise SecurityError("the connection was reset before its user could be checked", CLOSED)
     try:
         uid = user_at(peer[:2], own[:2]) if peer and own else None
     except OSError as error:
         if error.errno in (errno.EMFILE, errno.ENFILE):
             raise SecurityError(f"its user cannot be checked: {error.strerror}", "user") from None
         return  # This system has no /proc/net tables.
+    if uid == UNKNOWN:
+        raise SecurityError("the connection was closed before its user could be checked", CLOSED)
     if uid not in (None, 0, os.geteuid()):
         raise SecurityError(
             f"user {uid} of this host may not connect without TLS; root and the user that raftd "

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 import signal
+import socket
+import struct
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from tests.harness.ctl import Ran, on
-from tests.harness.processes import Cluster, environment, wait_for
+from tests.harness.processes import Cluster, environment, running_cluster, wait_for
 
 
 def ctl(cluster: Cluster, node_id: int, line: str, stdin: bytes = b"") -> Ran:
@@ -153,3 +156,20 @@ def test_an_unknown_outcome_has_exit_code_6(cluster: Cluster) -> None:
     assert ran.code == 6, ran.out
     assert ran.json["error"]["outcome"] == "unknown"
     assert "log show" in ran.json["error"]["hint"]
+
+
+@pytest.mark.parametrize("resets", [False, True])
+def test_a_connection_that_ends_at_once_is_not_blamed_on_another_user(resets: bool) -> None:
+    """That of a port probe, or of a member that stops dialing, while this node is busy."""
+    with running_cluster(1) as cluster:
+        node = cluster[1]
+        host, port = node.address.split(":")
+        node.signal(signal.SIGSTOP)
+        wait_for("the stop", lambda: "T (stopped)" in Path(f"/proc/{node.pid}/status").read_text())
+        with socket.create_connection((host, int(port))) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
+        node.signal(signal.SIGCONT)
+        wait_for("the refusal", lambda: "peer connection refused" in node.log_path.read_text())
+        findings = ctl(cluster, 1, "doctor --json").json["data"]["findings"]
+        assert [one["text"] for one in findings if one["check"] == "refused"] == []
+        assert node.status().counters["refused_connection_closed"] == 1
