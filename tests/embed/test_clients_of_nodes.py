@@ -93,3 +93,25 @@ def test_the_advice_for_a_notebook_awaits_the_close_of_a_node(short_dir):
                 await raftd.Node(1, peers, data_dir=short_dir / "data").start()
 
     asyncio.run(run_cell_twice())
+
+
+def test_a_client_reads_a_nested_attribute_by_its_path(start):
+    """As in 0.3.0, though plain Python has no such lookup."""
+
+    class Till(raftd.Replicated):
+        def __init__(self):
+            self.cash = self._float = 1
+
+        @raftd.replicated
+        def pay(self):
+            self.cash = self._float = 2
+
+    class Shop(raftd.Replicated):
+        def __init__(self):
+            self.till = Till()
+
+    with raftd.ObjectClient(start(Shop).socket(1)) as client:
+        shop = client.connect(Shop())
+        shop.till.pay()
+        paths = "till.cash", "till._float", "till.none"
+        assert [getattr(shop, path, None) for path in paths] == [2, 2, None]

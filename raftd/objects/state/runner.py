@@ -286,7 +286,7 @@ def _attribute(instance: Stateful, name: str) -> list[Any]:
         AttributeError: It is not stored.
     """
     state, path = _place(instance)
-    row = state.row_of(path, name)
+    row = state.row_of(path, name) or state.row(join(path, name))  # A client may name a path.
     if row is not None and (row.startswith(OBJECT) or (row == DELETED and name[:1] == "_")):
         return [row.decode(), None]
     if row is None or row == DELETED:
