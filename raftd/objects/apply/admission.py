@@ -152,15 +152,17 @@ class _Admission:
         retired = [key for key, part in schema.parts.items() if part.is_retired]
         is_whole, has_fields = len(retired) == len(schema.parts), schema.family in schemas.RECORDS
         new = [key for key in own.parts if key not in schema.parts]
-        for key in retired:
-            is_replaced = is_whole and has_fields and new and key not in own.parts
-            if is_replaced and any(self._instances(name)):
-                yield schemas.undeclared_rename(name, key, new[0])
-            if is_whole and not has_fields and key not in own.parts:
-                yield self._missing_part(name, schema, key)
-            # A whole record may return in an unchanged program that imports it only at times.
-            if has_fields and not is_whole and key in own.parts:
-                yield _without_objects(self._unreadable_field, name, schema, key)
+        gone = [key for key in retired if key not in own.parts]
+        if is_whole and has_fields:
+            # No more is checked: an unchanged program may import a class only at times.
+            if gone and new and any(self._instances(name)):
+                yield schemas.undeclared_rename(name, gone[0], new[0])
+        elif is_whole:
+            yield from (self._missing_part(name, schema, key) for key in gone)
+        elif has_fields:
+            for key in retired:
+                if key in own.parts:
+                    yield _without_objects(self._unreadable_field, name, schema, key)
 
     def _unreadable_field(self, name: str, schema: Schema, key: str) -> str:
         """Look for a former value at which a method would stop this member."""
@@ -342,7 +344,7 @@ class _Admission:
                     )
                 if mine is None or mine.is_required or part.is_retired:
                     continue
-                if _has_instance(gone, part.default, part.unvalidated):
+                if any(_instances_in(gone, part.default, part.unvalidated)):
                     yield (
                         f"the class {gone} is gone, but methods get the former default of"
                         f" {name}.{key} until all members have the new one; declare {gone} again,"
@@ -360,7 +362,7 @@ class _Admission:
         return (
             bool(own.hashing and part.is_compared)
             and first != default  # Otherwise the key leaves the field out.
-            and _has_instance(gone, first, default)
+            and any(_instances_in(gone, first, default))
             and any(sets_in(each, marker) for each in (self._tables, self._state.initial or {}))
         )
 
@@ -399,7 +401,7 @@ class _Admission:
         """Return an attribute or a default with such an instance of a class."""
 
         def is_in(text: str | None) -> bool:
-            return any(has_it(one) for one, _ in _walk(json.loads(text or "null"), name, False))
+            return any(map(has_it, _instances_in(name, text)))
 
         for owner, record in self._recorded.items():
             for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
@@ -473,9 +475,11 @@ def _without_objects(trial: Callable[..., str], *args: Any) -> str:
     return ""
 
 
-def _has_instance(name: str, *defaults: str | None) -> bool:
-    texts = (text for text in defaults if text and schemas.has_class(text))
-    return any(any(_walk(json.loads(text), name, False)) for text in texts)
+def _instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:
+    """Yield the instances of a class in recorded defaults."""
+    for text in defaults:
+        if text and TAG in text:
+            yield from (one for one, _ in _walk(json.loads(text), name, False))
 
 
 def _hashed_in(row: bytes) -> Iterator[Any]:
