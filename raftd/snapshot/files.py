@@ -170,7 +170,7 @@ class PartialFile:
         self.path.replace(path)
         hit("snapshot.renamed")
         sync_dir(path.parent)
-        sync_dir(path.parent.parent)  # The folder itself may be new.
+        sync_dir(path.parent.parent)  # The folder may be new, also from a killed process.
         return SnapshotFile(name[:-_HASH_SUFFIX_DIGITS], path, size, sha256, header)
 
     def abort(self) -> None:

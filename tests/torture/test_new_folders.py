@@ -55,7 +55,6 @@ def test_a_data_directory(disk, tmp_path, origin):
 
 
 def test_the_first_snapshot(disk):
-
     file = PartialFile(disk.path / "snapshots" / "first.tmp")
     file.stream.write(b"state")
     path = file.complete_as(bytes(32), mock.Mock(index=1, term=1)).path
@@ -81,6 +80,13 @@ def test_a_folder_that_cannot_be_synced_is_skipped_but_not_a_failure(tmp_path):
             sync_parents(tmp_path / "data")
 
 
+def _inodes_synced_for(path):
+    synced = set()
+    with mock.patch.object(os, "fsync", lambda fd: synced.add(os.fstat(fd).st_ino)):
+        sync_parents(path)
+    return synced
+
+
 @pytest.mark.parametrize("is_absolute", [False, True])
 @pytest.mark.parametrize("below", ["", "data"])
 def test_each_link_that_leads_to_the_data(tmp_path, is_absolute, below):
@@ -91,9 +97,7 @@ def test_each_link_that_leads_to_the_data(tmp_path, is_absolute, below):
     (folders[-1] / "1" / below).mkdir(parents=True)
     for here, there in pairwise(folders):
         (here / "1").symlink_to(there / "1" if is_absolute else os.path.relpath(there / "1", here))
-    synced = set()
-    with mock.patch.object(os, "fsync", lambda fd: synced.add(os.fstat(fd).st_ino)):
-        sync_parents(folders[0] / "1" / below)
+    synced = _inodes_synced_for(folders[0] / "1" / below)
     assert synced >= {each.stat().st_ino for one in folders for each in (one, one.parent)}
 
 
@@ -102,4 +106,5 @@ def test_a_link_that_only_the_kernel_can_follow(tmp_path):
     (tmp_path / "volume" / "data").mkdir(parents=True)
     (tmp_path / "root").symlink_to("volume")
     with mock.patch.object(os, "readlink", return_value=str(tmp_path / "not" / "here")):
-        sync_parents(tmp_path / "root" / "data")
+        synced = _inodes_synced_for(tmp_path / "root" / "data")
+    assert synced >= {tmp_path.stat().st_ino, (tmp_path / "volume").stat().st_ino}
