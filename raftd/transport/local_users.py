@@ -28,10 +28,10 @@ _ANSWER: Final = struct.Struct("=4xH10x xB2x48x12xI")
 """The type of the message, and the socket's state and user."""
 
 UNKNOWN: Final = -1
-"""The uid of a local peer that has closed its socket, so that its user is unknown."""
+"""The uid of a local peer that has closed its socket, or whose socket is not found."""
 
 CLOSED: Final = "closed"
-"""The reason for refusing that peer. It may be a port probe, or a member that has given up."""
+"""The reason for refusing the former. It may be a port probe, or a member that has given up."""
 
 
 def refuse_other_users(transport: asyncio.BaseTransport) -> None:
@@ -46,6 +46,12 @@ def refuse_other_users(transport: asyncio.BaseTransport) -> None:
         if error.errno in (errno.EMFILE, errno.ENFILE):
             raise SecurityError(f"its user cannot be checked: {error.strerror}", "user") from None
         return  # This system has no /proc/net tables.
+    if uid == UNKNOWN and _is_open(transport, peer[:2], own[:2]):
+        raise SecurityError(
+            "its user cannot be checked, because its socket was not found, as with a translated "
+            "address or a socket that is bound to a device; connect directly or use TLS",
+            "user",
+        )
     if uid == UNKNOWN:
         raise SecurityError("the connection was closed before its user could be checked", CLOSED)
     if uid not in (None, 0, os.geteuid()):
@@ -54,6 +60,16 @@ def refuse_other_users(transport: asyncio.BaseTransport) -> None:
             "runs as may",
             "user",
         )
+
+
+def _is_open(transport: asyncio.BaseTransport, peer: tuple[str, int], own: tuple[str, int]) -> bool:
+    with contextlib.suppress(OSError, AttributeError):
+        if _look_up(peer, own) == UNKNOWN:  # Its FIN may still be in flight.
+            return False
+    with contextlib.suppress(OSError, AttributeError):
+        info = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)
+        return bool(info[0] == _TCP_ESTABLISHED)
+    return False
 
 
 def user_at(peer: tuple[str, int], own: tuple[str, int]) -> int | None:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from raftd.transport.local_users import UNKNOWN, user_at
 from tests.harness.ctl import Ran, on
 from tests.harness.processes import Cluster, environment, running_cluster, wait_for
 
@@ -173,3 +174,20 @@ def test_a_connection_that_ends_at_once_is_not_blamed_on_another_user(resets: bo
         findings = ctl(cluster, 1, "doctor --json").json["data"]["findings"]
         assert [one["text"] for one in findings if one["check"] == "refused"] == []
         assert node.status().counters["refused_connection_closed"] == 1
+
+
+def test_doctor_reports_an_open_connection_whose_user_is_not_found() -> None:
+    """A member behind a translated port is refused for good. A bound device needs no privilege."""
+    with running_cluster(1) as cluster, socket.socket() as peer:
+        node = cluster[1]
+        host, port = node.address.split(":")
+        peer.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
+        peer.connect((host, int(port)))
+        if user_at(peer.getsockname(), (host, int(port))) != UNKNOWN:
+            pytest.skip("this kernel finds the socket")
+        wait_for("the refusal", lambda: "peer connection refused" in node.log_path.read_text())
+        findings = ctl(cluster, 1, "doctor --json").json["data"]["findings"]
+        assert [one["text"] for one in findings if one["check"] == "refused"] == [
+            "1 connection refused since the start: user"
+        ]
+        assert "connect directly or use TLS" in node.log_path.read_text()
