@@ -108,10 +108,11 @@ def test_a_client_reads_a_nested_attribute_by_its_path(start):
 
     class Shop(raftd.Replicated):
         def __init__(self):
-            self.till = Till()
+            self.till, self.stock = Till(), raftd.ReplicatedDict()
 
     with raftd.ObjectClient(start(Shop).socket(1)) as client:
         shop = client.connect(Shop())
         shop.till.pay()
-        paths = "till.cash", "till._float", "till.none"
-        assert [getattr(shop, path, None) for path in paths] == [2, 2, None]
+        shop.stock["a"] = 1
+        paths = "till.cash", "till._float", "till.none", "stock.items.a"
+        assert [getattr(shop, path, None) for path in paths] == [2, 2, None, None]

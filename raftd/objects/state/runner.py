@@ -286,7 +286,11 @@ def _attribute(instance: Stateful, name: str) -> list[Any]:
         AttributeError: It is not stored.
     """
     state, path = _place(instance)
-    row = state.row_of(path, name) or state.row(join(path, name))  # A client may name a path.
+    row = state.row_of(path, name)
+    if row is None and "." in name:  # A client may name the attribute of a nested object.
+        owner, _, last = join(path, name).rpartition(".")
+        if (state.row(owner) or b"").startswith(OBJECT):
+            row = state.row_of(owner, last)
     if row is not None and (row.startswith(OBJECT) or (row == DELETED and name[:1] == "_")):
         return [row.decode(), None]
     if row is None or row == DELETED:
