@@ -17,6 +17,7 @@ from types import CodeType
 from typing import Final
 
 from raftd.objects.format.features import applying
+from raftd.objects.format.namespaces import defined_in
 from raftd.service.service import Service
 from raftd.state_machine.hosted import HostedMachine
 
@@ -45,6 +46,6 @@ def is_called_by_node() -> bool:
 def _logger_methods() -> list[CodeType | None]:
     """Return the code of the methods that the program's subclass adds to the logger."""
     kinds = (kind for kind in type(_log).__mro__ if kind not in logging.Logger.__mro__)
-    methods = (method for kind in kinds for method in filter(callable, vars(kind).values()))
+    methods = (each for kind in kinds for each in filter(callable, defined_in(kind).values()))
     functions = (each for method in methods for each in (method, inspect.unwrap(method)))
     return [getattr(function, "__code__", None) for function in functions]

@@ -11,6 +11,7 @@ from raftd.objects.calling.local import capture, place_of
 from raftd.objects.calling.methods import check_class, check_version
 from raftd.objects.format.calls import join
 from raftd.objects.format.features import applying
+from raftd.objects.format.namespaces import defined_in
 from raftd.objects.state import access
 from raftd.objects.state.base import (
     Place,
@@ -135,7 +136,7 @@ def _guard(kind: type) -> None:
     hooks = (vars(base).get("__getattribute__") for base in kind.__mro__[:-1])
     own = (access.around(hook) for hook in hooks if hook not in (None, access.get_attribute))
     type.__setattr__(kind, "__getattribute__", next(own, access.get_attribute))
-    for value in (value for base in kind.__mro__ for value in vars(base).values()):
+    for value in (value for base in kind.__mro__ for value in defined_in(base).values()):
         is_standard = getattr(type(value), "__get__", None) is cached_property.__get__
         lock = vars(value).get("lock") if is_standard else None
         if lock and not isinstance(lock, access.GetterLock):

@@ -12,6 +12,7 @@ from typing import Any, Final
 from raftd.objects.format.calls import ObjectCall, join
 from raftd.objects.format.codec import is_storable
 from raftd.objects.format.features import applying
+from raftd.objects.format.namespaces import defined_in
 from raftd.objects.format.tables import DELETED, DICT
 from raftd.objects.state.access import get_attribute
 from raftd.objects.state.base import BUILT_IN, Place, Stateful, attributes_of, layout
@@ -66,7 +67,7 @@ def make_proxies(state: State) -> None:
 def _assigned_by(kind: type) -> Iterator[str]:
     codes: list[CodeType] = []
     for base in kind.__mro__:
-        for name, value in vars(base).items() if base.__module__[:6] != "raftd." else ():
+        for name, value in defined_in(base).items() if base.__module__[:6] != "raftd." else ():
             if value is get_attribute:  # Every class has it, but it is not the program's code.
                 continue
             function = inspect.unwrap(value) if hasattr(value, "_raftd_spec") else value

@@ -67,7 +67,7 @@ class Abilities:
             for name, (spec, _) in layout(type(instance)).methods.items()
             if not spec.readonly
         }
-        declared = {form.feature() for form in classes.BY_NAME.values()}
+        declared = {form.feature() for form in list(classes.BY_NAME.values())}
         if with_schemas:
             declared |= {*recording.features(state), initial.feature(state)}
         else:

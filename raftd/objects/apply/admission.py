@@ -26,6 +26,7 @@ from raftd.objects.format.features import (
     using_schemas,
 )
 from raftd.objects.format.instances import Stored, normalize, notes_in, tried
+from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
@@ -238,7 +239,7 @@ class _Admission:
 
     def _name_clashes(self, form: classes.Record, schema: Schema, own: Schema) -> Iterator[str]:
         """Check the names that a dataclass has turned from fields into attributes, or back."""
-        members = {k: v for base in form.kind.__mro__[::-1] for k, v in vars(base).items()}
+        members = members_of(form.kind)
         for key in sorted(schema.parts.keys() - own.parts.keys()) if form.keeps_attributes else ():
             if key not in members or form.stored_name(key) != key:
                 continue

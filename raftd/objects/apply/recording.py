@@ -58,7 +58,7 @@ _log = logging.getLogger("raftd")
 
 def own_schemas(state: State) -> dict[str, Schema]:
     """Return the schemas of this program: of all declared classes, and of the objects."""
-    forms = list(classes.BY_NAME.items())
+    forms = classes.BY_NAME.copy().items()
     return {name: _probed(form) for name, form in forms if _has_schema(form)} | state.mangled
 
 

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar, overload
 
 from raftd.objects.format import pydantic_fields, schemas, standard_types
 from raftd.objects.format.features import ProbeRefused, converting, probing_defaults, run_factory
+from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.schemas import Part, Schema
 
 T = TypeVar("T")
@@ -450,7 +451,7 @@ class _Dataclass(Record):
         super().__init__(kind, name, renamed)
         self.is_ordered = bool(kind.__dataclass_params__.order)
         self.keeps_attributes = hasattr(object.__new__(kind), "__dict__")
-        members = {key: item for base in kind.__mro__[::-1] for key, item in vars(base).items()}
+        members = members_of(kind)
         self._slots = {k: v for k, v in members.items() if isinstance(v, MemberDescriptorType)}
         self._caches = {k for k, v in members.items() if isinstance(v, cached_property)}
         self._caches.add("__orig_class__")

@@ -11,6 +11,7 @@ from raftd.objects.format.calls import MethodSpec, join
 from raftd.objects.format.codec import ItemView
 from raftd.objects.format.features import applying
 from raftd.objects.format.listing import Listing
+from raftd.objects.format.namespaces import defined_in
 from raftd.objects.format.tables import DICT, LIST, OBJECT, STAMP, ReadOnlyDraft
 from raftd.objects.state.state import State
 from raftd.objects.state.views import DictView, Items, ListView, RowView, freeze
@@ -161,7 +162,7 @@ def _inspect(kind: type) -> Layout:
     local = frozenset(name for base in kind.__mro__ for name in vars(base).get("_raftd_local", ()))
     found = Layout(kind, {}, {}, {}, set(), has_own_getattr, local)
     for base in reversed(kind.__mro__):
-        for name, value in vars(base).items():
+        for name, value in defined_in(base).items():
             found.caches.discard(name)
             if isinstance(value, MemberDescriptorType):
                 found.slots[name] = value

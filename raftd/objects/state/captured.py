@@ -20,6 +20,7 @@ from raftd.objects.format import classes
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import text_of
 from raftd.objects.format.features import OUTSIDE, using
+from raftd.objects.format.namespaces import defined_in
 from raftd.objects.state import aliases, private
 from raftd.objects.state.base import Stateful
 from raftd.objects.state.state import State
@@ -118,7 +119,7 @@ def warn_of_unseen(state: State) -> None:
             owner,
         )
     for kind in {base for each in state.objects.values() for base in type(each).__mro__}:
-        for name, member in list(vars(kind).items()):
+        for name, member in defined_in(kind).items():
             if type(member.fget if type(member) is property else member) is _lru_cache_wrapper:
                 _warn_of_memo(f"{kind.__name__}.{name}")
 

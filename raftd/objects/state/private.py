@@ -34,6 +34,7 @@ from raftd.objects.format.carried import carried_by
 from raftd.objects.format.codec import Unstorable, parse_text, text_of
 from raftd.objects.format.features import applying
 from raftd.objects.format.instances import new_value, parts_of
+from raftd.objects.format.namespaces import defined_in, members_of
 from raftd.objects.format.placeholders import Unknown, meaning
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
@@ -99,7 +100,7 @@ def _is_shared(kind: type) -> bool:
         return True
     if kind in classes.BY_TYPE or dataclasses.is_dataclass(kind):
         return False
-    names = {name for base in kind.__mro__ for name in vars(base)}
+    names = set(members_of(kind))
     return (
         any(package_of(base) in SHARED_PACKAGES for base in kind.__mro__)
         or any(names.issuperset(protocol) for protocol in _SHARED_PROTOCOLS)
@@ -118,7 +119,7 @@ def class_values(kind: type) -> tuple[str, ...]:
 
     Those with names in capitals are taken to be constants, and are not copied for each call.
     """
-    found = {name: value for base in kind.__mro__[::-1] for name, value in vars(base).items()}
+    found = members_of(kind)
     names = []
     for name, value in sorted(found.items()):
         held: Any = type(value)
@@ -241,7 +242,7 @@ def slots_of(kind: type) -> list[Any]:
     return [
         member
         for base in kind.__mro__
-        for name, member in vars(base).items()
+        for name, member in defined_in(base).items()
         if isinstance(member, MemberDescriptorType)
         or (name == "__dict__" and isinstance(member, GetSetDescriptorType))
     ]
@@ -538,7 +539,7 @@ class Fingerprint:
 
 @lru_cache(1024)
 def _cached_properties(kind: type) -> frozenset[str]:
-    members = {name: each for base in kind.__mro__[::-1] for name, each in vars(base).items()}
+    members = members_of(kind)
     return frozenset(k for k, each in members.items() if issubclass(type(each), cached_property))
 
 

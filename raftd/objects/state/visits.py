@@ -15,6 +15,7 @@ from itertools import tee
 from typing import Any, Final
 
 from raftd.objects.format.codec import ItemView
+from raftd.objects.format.namespaces import defined_in
 from raftd.objects.state.census import Census
 from raftd.objects.state.equality import are_equal, fingerprint
 from raftd.objects.state.private import is_watched, mutable_parts, repeated_parts, save
@@ -668,7 +669,7 @@ def _property(name: str) -> property:
 
 
 def _stand_in_for(kind: Any, own: Any) -> Any:
-    names = {name for base in kind.__mro__[:-1] for name in vars(base)}
+    names = {name for base in kind.__mro__[:-1] for name in defined_in(base)}
     names -= {*_NOT_PASSED_ON, *(name for base in own.__mro__[:-1] for name in vars(base))}
     namespace: dict[str, Any] = {"_kind": kind, "_base": getattr(own, "_base", kind)}
     for name in names:

@@ -1,0 +1,17 @@
+"""Lists the attributes of a class, to which another thread may be adding one.
+
+Python and raftd both cache values in a class at its first use. A loop over ``vars`` would then
+raise RuntimeError, and on one member only.
+"""
+
+from typing import Any
+
+
+def defined_in(kind: type) -> dict[str, Any]:
+    """Return the attributes that a class has itself."""
+    return vars(kind).copy()
+
+
+def members_of(kind: type) -> dict[str, Any]:
+    """Return those too that it inherits and does not hide."""
+    return {name: each for base in kind.__mro__[::-1] for name, each in defined_in(base).items()}
