@@ -67,9 +67,11 @@ help:
 .PHONY: setup
 setup: $(STAMP) ;@:
 
+# pip comes first, because that of Python 3.11 takes more than twice as long for the others.
 $(STAMP): requirements.lock pyproject.toml
 	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(not (3, 11) <= v[:2] <= (3, 14) and f"Python 3.11 to 3.14 is needed, this is {v[0]}.{v[1]}: set PYTHON=")'
 	@test -x $(BIN)/python || { echo "making $(VENV)"; $(PYTHON) -m venv $(VENV); }
+	@$(BIN)/python -m pip install -qq --disable-pip-version-check --require-hashes -r tests/repo/pip.lock
 	@$(BIN)/python -m pip install -qq --disable-pip-version-check --require-hashes -r requirements.lock
 	@$(BIN)/python -m pip install -qq --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $@
@@ -89,6 +91,8 @@ lock:
 	  -o tests/hosts/requirements.lock
 	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
 	  --no-emit-find-links --no-header --quiet --no-deps tests/repo/protoc.txt -o tests/repo/protoc.lock
+	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
+	  --no-emit-find-links --no-header --quiet tests/repo/pip.txt -o tests/repo/pip.lock
 	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
 	  --no-emit-find-links --no-header --quiet man/tools/site/requirements.txt \
 	  -o man/tools/site/requirements.lock
