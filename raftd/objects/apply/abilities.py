@@ -277,7 +277,8 @@ class Abilities:
 
     @cached_property
     def _own(self) -> frozenset[str]:
-        return self.features()
+        """The methods and initial values of this member; schemas would run default factories."""
+        return self.features(with_schemas=False) | {initial.feature(self._state)}
 
     def frees_space(self, data: bytes) -> bool:
         try:

@@ -105,16 +105,17 @@ class _Admission:
                         f"{join(path, name)} is named in local=, but the cluster has stored it;"
                         " give the attribute of this process another name"
                     )
-        own = own_schemas(self._state) if self._recorded else {}
+        declared = classes.BY_NAME.copy()  # First, since another thread may be declaring more.
+        own = own_schemas(self._state, self._recorded)
         for name, schema in self._recorded.items():
-            if name not in own and name in classes.BY_NAME:
+            if name not in own and name in declared:
                 yield (
-                    f"{name} has {len(classes.BY_NAME[name].names)} members or fields, and a class"
+                    f"{name} has {len(declared[name].names)} members or fields, and a class"
                     f" whose schema is recorded may have {schemas.PARTS_MAX}; put the further ones"
                     " into another class"
                 )
             if name not in own:
-                yield self._renamed_class(name, schema, own)
+                yield self._renamed_class(name, schema)
                 yield from self._former_defaults(name, own)
                 continue
             yield schemas.conflict(name, schema, own[name])
@@ -277,7 +278,7 @@ class _Admission:
 
     def _new_values(self) -> Iterator[tuple[str, str]]:
         """Yield the name and initial JSON of those fields and attributes."""
-        for name, own in own_schemas(self._state).items():
+        for name, own in own_schemas(self._state, self._recorded).items():
             recorded = self._recorded.get(name, own).parts
             for key, part in sorted(own.parts.items()):
                 # A field that returns counts as new, unless its default is a constant.
@@ -318,14 +319,15 @@ class _Admission:
                 )
         return ""
 
-    def _renamed_class(self, name: str, schema: Schema, own: dict[str, Schema]) -> str:
+    def _renamed_class(self, name: str, schema: Schema) -> str:
         in_use = {key for key, part in schema.parts.items() if not part.is_retired}
-        new = [k for k in own if k not in self._recorded and own[k].family != schemas.OBJECT]
-        if not (in_use and new) or schema.family == schemas.OBJECT:
+        if not in_use or schema.family == schemas.OBJECT:
             return ""
+        own = own_schemas(self._state, classes.BY_NAME.keys() - self._recorded.keys())
+        new = [k for k in own if own[k].family != schemas.OBJECT]
         alike = [k for k in new if (own[k].family, {*own[k].parts}) == (schema.family, in_use)]
         # It may have changed as well, and the first method to use a value would stop all members.
-        if alike or any(self._instances(name)):
+        if alike or (new and any(self._instances(name))):
             return (
                 f"the class {name} is gone and {(alike or new)[0]} is new; if that is a rename,"
                 f" declare it with raftd.storable(name={name!r}), otherwise declare {name} again,"

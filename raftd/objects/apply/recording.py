@@ -8,7 +8,7 @@ import json
 import logging
 import re
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
@@ -56,9 +56,14 @@ _Pair = tuple[str, str]  # A class and its schema, or a set and a key.
 _log = logging.getLogger("raftd")
 
 
-def own_schemas(state: State) -> dict[str, Schema]:
-    """Return the schemas of this program: of all declared classes, and of the objects."""
-    forms = classes.BY_NAME.copy().items()
+def own_schemas(state: State, only: Container[str] | None = None) -> dict[str, Schema]:
+    """Return the schemas of this program: of its declared classes, and of the objects.
+
+    Args:
+        only: The classes that are needed. The factory of another one may wait for an import that
+            has just declared it, and is now waiting for this node.
+    """
+    forms = [each for each in classes.BY_NAME.copy().items() if only is None or each[0] in only]
     return {name: _probed(form) for name, form in forms if _has_schema(form)} | state.mangled
 
 
@@ -168,7 +173,7 @@ def next_command(
 
 def outgrown(state: State, entry_bytes: int) -> str:
     """Return why a change of a recorded class cannot be recorded; empty if all can."""
-    for name, own in own_schemas(state).items():
+    for name, own in own_schemas(state, state.schemas).items():
         schema = name in state.schemas and schemas.successor(name, state.schemas[name], [own])
         if schema and (size := _entry_size((name, schema.text()))) > entry_bytes:
             return (
@@ -264,8 +269,9 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
     """
     state, draft = transaction.state, transaction.draft(SCHEMAS)
     sets = _stored_sets(state)
-    mine = own_schemas(state)
-    for name, schema in _schemas_in(command).items():
+    given = _schemas_in(command)
+    mine = own_schemas(state, given)
+    for name, schema in given.items():
         before = state.schemas.get(name)
         if not schemas.follows(schema, before):
             continue  # Another member has proposed it too.
