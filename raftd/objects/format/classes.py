@@ -463,7 +463,7 @@ class _Dataclass(Record):
         self._own_defaults = {self.own_name(key): value for key, value in self.defaults.items()}
 
     def _fields_of(self, value: Any) -> dict[str, Any]:
-        attributes = vars(value) if self.keeps_attributes else {}
+        attributes = vars(value).copy() if self.keeps_attributes else {}
         data = self._own_defaults | {k: v for k, v in attributes.items() if k not in self._caches}
         for name, default in self.class_defaults.items():
             if name not in attributes:

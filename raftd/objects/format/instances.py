@@ -7,8 +7,8 @@ none, as below cluster version 4, is written as this member has it.
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cached_property
-from itertools import repeat
-from typing import Any, NamedTuple
+from itertools import chain, repeat
+from typing import Any, Final, NamedTuple
 
 from raftd.objects.format import carried, classes
 from raftd.objects.format.features import applying, using_schemas
@@ -20,6 +20,9 @@ Text = Callable[[Any], str | None]
 """Returns the JSON text of a value; None if it cannot be stored."""
 Parse = Callable[[str], Any]
 """Returns the value of JSON text."""
+
+_LISTING_RETRIES: Final = 20
+"""Another thread may change a container after ``__reduce_ex__`` has made an iterator of it."""
 
 
 class Stored(NamedTuple):
@@ -146,7 +149,7 @@ def _is_same(one: Any, other: Any, seen: dict[tuple[int, int], Any]) -> bool:
     return _is_same(mine[1:], theirs[1:], seen)
 
 
-def parts_of(value: Any) -> list[Any] | None:
+def parts_of(value: Any, retries: int = _LISTING_RETRIES) -> list[Any] | None:
     """Return factory, arguments, state, items and pairs of an object; None if it does not tell."""
     try:
         reduced = value.__reduce_ex__(4)
@@ -157,10 +160,18 @@ def parts_of(value: Any) -> list[Any] | None:
     if isinstance(reduced, str):
         return None
     factory, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+    try:
+        # Keeping the pairs would start the garbage collector, whose finalizers let threads run.
+        items, flat = list(items or ()), list(chain.from_iterable(pairs or ()))
+    except RuntimeError as error:
+        if not retries or type(error) is not RuntimeError:
+            raise
+        return parts_of(value, retries - 1)
     if type(state) is dict:  # To fill a cache is not a change.
+        state = state.copy()  # Another thread may be filling one.
         cached = {k for k in state if isinstance(getattr(type(value), str(k), 0), cached_property)}
         state = {key: item for key, item in state.items() if key not in cached} or None
-    return [factory, arguments, state, list(items or ()), list(pairs or ())]
+    return [factory, arguments, state, items, list(zip(flat[::2], flat[1::2], strict=False))]
 
 
 def _recorded_fields(

@@ -482,7 +482,7 @@ class Fingerprint:
         if kind is tuple:
             return kind, *map(self._of, value)
         if kind in _SETS:
-            return _SETS[kind], frozenset(map(self._of, value))
+            return _SETS[kind], frozenset(map(self._of, value.copy()))
         if kind is Unknown:
             return kind, self._of(meaning(value))
         is_replicated = issubclass(kind, Stateful)
@@ -494,7 +494,8 @@ class Fingerprint:
         if kind is list:
             return kind, *map(self._of, value)
         if kind is dict:
-            return kind, *map(self._of, value), *map(self._of, value.values())
+            items = value.copy()  # Another thread may be changing it.
+            return kind, *map(self._of, items), *map(self._of, items.values())
         if is_replicated:
             return kind, self._of(_contents(value))
         parts = None if issubclass(kind, Iterator) else parts_of(value)
@@ -522,9 +523,9 @@ class Fingerprint:
             return {key: item for key, item in own.items() if key not in names} or None
 
         if type(state) is tuple and len(state) == 2 and type(state[0]) is dict:
-            return rest(state[0]), state[1]
+            return rest(state[0].copy()), state[1]
         if type(state) is dict and type(state.get("__dict__")) is dict:
-            return state | {"__dict__": rest(state["__dict__"])}
+            return state | {"__dict__": rest(state["__dict__"].copy())}
         return state
 
     def _shared(self, value: Any) -> Any:
@@ -627,15 +628,18 @@ def _copy_containers(value: Any, declared: bool, done: dict[int, tuple[Any, Any]
         return value
     if id(value) in done:
         return done[id(value)][1]
-    result: Any = copy.copy(value)
+    # Another thread may change the value, so it is copied in one step, and not used after that.
+    is_ordered = type(value) is OrderedDict and not vars(value)
+    result: Any = value.copy() if is_ordered else copy.copy(value)
     if declared:  # It may contain itself. Cluster version 2 copies as release 0.2.0 does.
         done[id(value)] = value, result
     if isinstance(value, dict):
-        for key, item in value.items():
+        for key, item in list(result.items()):
             result[key] = _copy_containers(item, declared, done)
     elif isinstance(value, list):
-        result[:] = [_copy_containers(item, declared, done) for item in value]
+        result[:] = [_copy_containers(item, declared, done) for item in result]
     elif declared and isinstance(value, deque):
+        items = [_copy_containers(item, declared, done) for item in result]
         result.clear()
-        result.extend(_copy_containers(item, declared, done) for item in value)
+        result.extend(items)
     return result
