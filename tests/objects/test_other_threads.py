@@ -9,11 +9,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
+from threading import Event
 
 import pydantic
 import pytest
 
 import raftd
+from raftd.objects.state.runner import run_read
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -179,3 +181,75 @@ def test_a_large_value_changes_at_each_garbage_collection(member, kind):
         assert node.call("use")
     finally:
         gc.callbacks.remove(callback)
+
+
+# --- setters ------------------------------------------------------------------------------------
+
+
+class Dial(raftd.Replicated):
+    def __init__(self):
+        self._level, self._log = 0, []
+
+    @raftd.replicated
+    def seen(self):
+        return [self._level, self._log]
+
+    @raftd.readonly
+    def look(self, change):
+        change(self)
+
+    run = property(fset=lambda self, change: change(self))
+
+
+CHANGES = {
+    "assign": lambda dial: setattr(dial, "_level", 1),
+    "delete": lambda dial: vars(dial).pop("_level", None),
+    "append": lambda dial: dial._log.append(1),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_no_call_sees_the_change_of_a_setter_that_it_interrupts(member, change):
+    node = member(Dial, 4)
+    lock, is_due = node.machine.state.trace_lock, _at_random(0.2)
+
+    def call():
+        assert node.call("seen") == [0, []]
+
+    for _ in range(4):
+        with _switching(call, lambda: not lock._is_owned() and is_due()):
+            node.root.run = CHANGES[change]
+        call()
+
+
+@pytest.mark.parametrize("ways", ["read setter", "setter read", "setter setter"])
+def test_no_call_sees_a_change_that_follows_the_end_of_another_use(member, ways):
+    node, has_fetched, may_end = member(Dial, 4), Event(), Event()
+    uses = {"read": node.root.look, "setter": lambda change: setattr(node.root, "run", change)}
+    first, second = map(uses.get, ways.split())
+
+    def append(dial):
+        log = dial._log
+        may_end.set()
+        ended.result()
+        log.append(1)
+
+    with ThreadPoolExecutor(1) as pool:
+        ended = pool.submit(first, lambda dial: (dial._log, has_fetched.set(), may_end.wait()))
+        has_fetched.wait()
+        second(append)
+    assert node.call("seen") == [0, []]
+
+
+def test_the_program_resets_a_cache_during_a_linearizable_read(member):
+    node = member(Dial, 4)
+
+    def fill(dial):
+        vars(dial)["_log"].append(1)
+        dial._level = 1
+
+    for seed in range(60):
+        node.root._level = 0
+        node.root.look(CHANGES["append"])
+        with _switching(lambda: setattr(node.root, "_log", []), _at_random(0.003, seed)):
+            run_read(node.machine.state, "look", [fill], {})

@@ -7,6 +7,7 @@ private attribute is hidden from calls, and from linearizable reads unless the p
 too.
 """
 
+import inspect
 import logging
 import sys
 import threading
@@ -149,7 +150,8 @@ class Watch:
             if (is_same := are_equal(before, after)) or _serves_process(state, before, after):
                 if not is_same:
                     _warn_of_trace(_where(state, *key))
-                state.untraced.pop(key, None)
+                if not (is_same and self._hand_over(instance, key)):
+                    state.untraced.pop(key, None)
                 changed.discard(key)
             elif self._setter:
                 changed.add(key)
@@ -170,6 +172,14 @@ class Watch:
         for key, visit in hidden_visits.items():
             state.untraced[key] = (visit.undo(),)
 
+    def _hand_over(self, instance: Stateful, key: Attribute) -> bool:
+        """Leave the comparison to a read or setter that may still change it; return whether."""
+        for other in list(self._state.watches):
+            if key in (other._used if other._is_fresh else other._seen):
+                other._use(instance, key)
+                return True
+        return False
+
     def _keep_whole(self) -> None:
         """Let plain reads see the whole cache of a linearizable read, if they see a part of it."""
         state = self._state
@@ -178,8 +188,9 @@ class Watch:
         if hidden and any(caches.is_filled(state, key) for key in visible):
             others = caches.whole(state, hidden) - self._seen
             left: dict[Attribute, Any] = {
-                key: Saved(self._hidden.get(key, state.untraced[key])).copy
+                key: Saved(self._hidden.get(key, before)).copy
                 for key in hidden - state.from_setters
+                if (before := state.untraced.get(key)) is not None
             }
             publish.reset(state, others, left)
 
@@ -206,8 +217,9 @@ class Watch:
                 if aids.is_held is None:
                     aids.is_held = _is_held(instance, key[1])
             self._save_aliases(key)
-            if self._hides(key):
-                if found := self._hidden.get(key, state.untraced[key]):
+            # An assignment by the program removes the former value without this lock.
+            if self._hides(key) and (before := state.untraced.get(key)) is not None:
+                if found := self._hidden.get(key, before):
                     return found[0] if key in self._hidden else self.visit(key, found[0])
                 fetch = _of_class
             elif private.present(instance, key[1]):
@@ -233,7 +245,7 @@ class Watch:
     def names(self, path: str, own: dict[str, Any]) -> list[str]:
         """Return the keys of an object's ``__dict__``, as this read is to see them."""
         names = dict.fromkeys(own, True)
-        for key, before in list(self._state.untraced.items()):
+        for key, before in self._state.untraced.copy().items():
             if key[0] == path and self._hides(key) and self._state.row_of(*key) is None:
                 names[key[1]] = bool(self._hidden.get(key, before))
         return [name for name, is_there in names.items() if is_there]
@@ -262,9 +274,15 @@ class Watch:
             if self._hides(key):
                 self._hidden[key] = value
                 return True
+            before = private.present(instance, key[1])  # Its finalizer must not run in the lock.
             if key not in self._state.untraced:
-                self._state.untraced[key] = private.present(instance, key[1])
+                self._state.untraced[key] = before
                 self._use(instance, key)
+            if self._setter and _is_plain(type(instance), key[1]):
+                # At once, or a call could reset the attribute first, and later ones would see it.
+                change: Any = object.__setattr__ if value else object.__delattr__
+                change(instance, key[1], *value)
+                return True
         return False
 
     def _use(self, instance: Stateful, key: Attribute) -> None:
@@ -321,6 +339,12 @@ def run_watched(state: State, read: Callable[[], Any]) -> Any:
             if not [visit for visit in visits if visit.withdraw_outdated()]:
                 raise
         return read()
+
+
+def _is_plain(kind: type, name: str) -> bool:
+    """Return whether an attribute is assigned and deleted without any code of the program."""
+    member = inspect.getattr_static(kind, name, None)
+    return name in layout(kind).slots or not inspect.isdatadescriptor(member)
 
 
 def _is_held(instance: Stateful, name: str) -> bool:

@@ -149,7 +149,7 @@ def _note_used_caches(transaction: ObjectTransaction) -> None:
         if "__dict__" in fetched:  # It may have looked for an attribute that only reads create.
             used.update(
                 key
-                for key, was in list(state.untraced.items())
+                for key, was in state.untraced.copy().items()
                 if key[0] == path and not was and key not in state.from_setters
             )
         if filled := {key for key in used if key in state.untraced or key in state.handed_out}:
