@@ -7,7 +7,7 @@ import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from functools import cached_property
 from threading import Event
 
@@ -15,6 +15,7 @@ import pydantic
 import pytest
 
 import raftd
+from raftd.objects.format import classes
 from raftd.objects.state.runner import run_read
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -253,3 +254,26 @@ def test_the_program_resets_a_cache_during_a_linearizable_read(member):
         node.root.look(CHANGES["append"])
         with _switching(lambda: setattr(node.root, "_log", []), _at_random(0.003, seed)):
             run_read(node.machine.state, "look", [fill], {})
+
+
+# --- wrappers -----------------------------------------------------------------------------------
+
+
+def test_a_class_counts_as_prepared_only_with_all_its_wrappers(member):
+    """Another thread, or another node of this process, does not wait for them after that."""
+    former = raftd.storable(make_dataclass("Job", [("size", int, 1), ("gone", int, 0)]))
+    _record(node := member(raftd.ReplicatedDict, 4))
+    node.call("set", "a", former(gone=1))
+    job = raftd.storable(make_dataclass("Job", [("size", int, 2)]))
+    holder = raftd.storable(pydantic.create_model("Holder", job=(job, ...)))
+    constructor, dump, seen = job.__init__, holder.model_dump, set()
+
+    def look():
+        if classes.BY_TYPE[job].follows_log:
+            seen.add(("defaults", job.__init__ is not constructor))
+        if "_raftd_carried" in vars(job):
+            seen.add(("fields", holder.model_dump is not dump))
+
+    with _switching(look):
+        assert node.restarted().root["a"].size == 1
+    assert seen == {("defaults", True), ("fields", True)}

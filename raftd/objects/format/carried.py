@@ -115,10 +115,11 @@ def _prepare(kind: Any) -> None:
         for name, wrap in wrappers.items():
             if (original := getattr(kind, name, None)) is not None:
                 setattr(kind, name, functools.wraps(original)(wrap(original)))
-        type.__setattr__(kind, "_raftd_carried", property(_replaced))
         for form in list(classes.BY_TYPE.values()):
             if isinstance(form, classes.Record) and form.validates:
                 _prepare_holder(form.kind, rebuilds=_is_rebuilt(kind, form.kind))
+        # Last, since other threads no longer wait for the lock once they see it.
+        type.__setattr__(kind, "_raftd_carried", property(_replaced))
 
 
 # --- copies -------------------------------------------------------------------------------------

@@ -8,6 +8,7 @@ and behaves as before outside replicated methods.
 import copy
 import functools
 import inspect
+import threading
 from typing import Any, Final, cast
 
 from raftd.objects.format import classes, pydantic_fields
@@ -19,6 +20,9 @@ from raftd.objects.format.schemas import Part, Schema
 
 _pending: Final[dict[int, dict[str, Any]]] = {}
 """By the id of a dataclass in its ``__init__``: the defaults to set before ``__post_init__``."""
+
+_wrapping: Final = threading.Lock()
+"""The nodes of one process share their classes."""
 
 
 def follow(schemas: dict[str, Schema]) -> list[type]:
@@ -38,9 +42,10 @@ def follow(schemas: dict[str, Schema]) -> list[type]:
                 if pydantic_fields.is_redirected(form.kind):
                     holders.append(form.kind)
     for form in differing:
-        if isinstance(form, classes.Record) and not form.follows_log:
-            form.follows_log = True
-            (_wrap_model if isinstance(form, classes.Model) else _wrap_constructor)(form)
+        with _wrapping:
+            if isinstance(form, classes.Record) and not form.follows_log:
+                (_wrap_model if isinstance(form, classes.Model) else _wrap_constructor)(form)
+                form.follows_log = True
     return holders
 
 
