@@ -18,7 +18,7 @@ from raftd.embed.node_thread import DaemonThread, ends_within
 from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
 from raftd.objects import ObjectClient, Replicated
-from raftd.objects.calling.local import clone
+from raftd.objects.calling.local import clone, place_of
 from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.state.link import CALL_TIMEOUT
 from raftd.storage.data_dir import DirectoryLock
@@ -331,4 +331,9 @@ class Terms:
 
 def _hosted_copy(machine: Machine) -> Machine:
     """Return the object that the host applies calls to; the program's own becomes a proxy."""
-    return clone(machine) if isinstance(machine, Replicated) else machine
+    if not isinstance(machine, Replicated):
+        return machine
+    copy, (state, path) = clone(machine), place_of(machine)
+    if state.link.local and not path:  # Any other is refused.
+        state.hosted = place_of(copy).state
+    return copy

@@ -15,7 +15,15 @@ from raftd.objects.format.features import applying
 from raftd.objects.format.namespaces import defined_in
 from raftd.objects.format.tables import DELETED, DICT
 from raftd.objects.state.access import get_attribute
-from raftd.objects.state.base import BUILT_IN, Place, Stateful, attributes_of, layout
+from raftd.objects.state.base import (
+    BUILT_IN,
+    Place,
+    Stateful,
+    attributes_of,
+    behind_proxy,
+    in_call,
+    layout,
+)
 from raftd.objects.state.link import ObjectRoute
 from raftd.objects.state.private import belongs_to_process, is_resource
 from raftd.objects.state.runner import ATTRIBUTE
@@ -114,6 +122,8 @@ def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
     link, path = state.link, join(parent, name)
     if name in layout(kind).local:
         return _own(instance, name)
+    if (hosted := behind_proxy(instance)) is not instance:
+        return _get_for_callback(instance, hosted, name)
     is_state = state.row_of(parent, name) or name in layout(kind).item_tables
     if path in state.objects:
         # Most are never replaced, and `await shop.stock.set.aio()` must not block for a request.
@@ -142,6 +152,19 @@ def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
     if path not in state.objects:
         link.stored.add(path)
     return _value(state, kind, path, *found)
+
+
+def _get_for_callback(proxy: Stateful, hosted: Any, name: str) -> Any:
+    """Return a stored attribute from the node's object, and any other from its proxy."""
+    (state, path), copy = hosted._raftd, in_call(hosted)
+    if state.row_of(path, name) is None and (copy is None or name not in copy._raftd.assigned):
+        return _own(proxy, name)
+    value = getattr(hosted, name)
+    if isinstance(value, Stateful) and type(value._raftd) is Place:
+        # A nested object stays a proxy, since the program may pass it to a task.
+        marker = value._raftd_marker.decode()
+        return _value(_own(proxy, "_raftd").state, type(hosted), value._raftd.path, marker, None)
+    return value
 
 
 def _may_be_outdated(

@@ -24,7 +24,7 @@ from raftd.objects.format.calls import MethodSpec, ObjectCall, join
 from raftd.objects.format.features import applying, using
 from raftd.objects.format.listing import Part
 from raftd.objects.format.signatures import mismatch, signature_of, signature_text
-from raftd.objects.state.base import Place, Scope, Stateful, in_call
+from raftd.objects.state.base import Place, Scope, Stateful, behind_proxy, in_call
 from raftd.objects.state.link import ObjectRoute, Procedure
 from raftd.objects.state.private import copy_containers
 from raftd.objects.state.runner import listing_at, read_before_call, read_here
@@ -295,6 +295,8 @@ class ReadOnlyMethod(Method[P, R]):
             return self._nested(instance, args, kwargs)
         spec, (state, path) = self._raftd_spec, place_of(instance)
         if state.link.remote:
+            if (hosted := behind_proxy(instance)) is not instance:
+                return self.plain(bound._raftd_rebound(hosted), args, kwargs)
             return self.blocking(bound, args, kwargs)
         if applying.version and (copy := in_call(instance)) is not None:
             if not self._copies:

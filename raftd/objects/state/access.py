@@ -31,6 +31,7 @@ from raftd.objects.state.base import (
     Stateful,
     assign,
     attributes_of,
+    behind_proxy,
     dict_of,
     in_call,
     layout,
@@ -497,7 +498,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         return False
     state, path = place
     is_stored = state.row_of(path, name) is not None
-    if applying.version and _working_copy(instance) is not None:
+    if applying.version and _working_copy(behind_proxy(instance)) is not None:
         # The program's own ``__setattr__`` has run by now, or was bypassed on purpose.
         if _assign_in_call(BUILT_IN[PLAIN_OBJECT], instance, name, *value):
             return True
@@ -543,13 +544,14 @@ def _around_assignment(kind: Any, hook: str) -> Callable[..., None]:
 
 def _assign_in_call(kind: Any, instance: Stateful, name: str, *value: Any) -> bool:
     """Pass a callback's change of state to the working copy, as ``kind`` does; return whether."""
-    place = _own(instance, "_raftd")
+    place = _own(instance := behind_proxy(instance), "_raftd")
     if type(place) is not Place or (copy := _working_copy(instance)) is None:
         return False
     if name[0] == "_" and place.state.row_of(place.path, name) is None:
         return False
-    if value and isinstance(value[0], Stateful) and in_call(value[0]) is not None:
-        value = (in_call(value[0]),)  # It moves a nested object.
+    if value and isinstance(value[0], Stateful):
+        moved = in_call(behind_proxy(value[0]))  # It may be a nested object.
+        value = value if moved is None else (moved,)
     (kind.__setattr__ if value else kind.__delattr__)(copy, name, *value)
     return True
 

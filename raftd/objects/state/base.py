@@ -79,6 +79,20 @@ def in_call(instance: Stateful) -> Any:
     return transaction.stand_in(instance) if applying.features.follows_references else None
 
 
+def behind_proxy(instance: Stateful) -> Any:
+    """Return the node's object if one of its own calls or reads has reached its proxy; else itself.
+
+    The closures of a `SharedNode` lead there, and its node cannot answer a request meanwhile.
+    """
+    place = object.__getattribute__(instance, "_raftd")
+    if type(place) is not Place or (hosted := place.state.hosted) is None:
+        return instance
+    is_call = applying.transaction is not None and applying.transaction.state is hosted
+    if hosted.reader == get_ident() or (is_call and applying.features.follows_references):
+        return hosted.objects.get(place.path, instance)
+    return instance
+
+
 class ItemTable:
     """Declares that an attribute is a dict or a list that is stored item by item.
 

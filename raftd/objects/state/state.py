@@ -41,6 +41,7 @@ class State:
         self.reader = 0  # The thread that runs a read-only method.
         self.busy = False  # A call runs without a node.
         self.machine: Any = None  # Its `ObjectMachine`, once it has one.
+        self.hosted: State | None = None  # Of a `SharedNode`'s proxy: the copy for its node.
         # The tables and objects that ``__init__`` created; set when a node first starts.
         self.initial: dict[str, Table] | None = None
         self.prototypes: dict[str, Any] = {}
@@ -147,7 +148,7 @@ class State:
                 " other processes reach it with raftd.ObjectClient"
             )
         uncopied = "lock", "trace_lock", "_waiters", "replaced", "holders", "aliases", "schemas"
-        return {k: v for k, v in vars(self).items() if k not in uncopied}
+        return {k: v for k, v in vars(self).items() if k not in (*uncopied, "hosted")}
 
     def __setstate__(self, attributes: dict[str, Any]) -> None:
         State.__init__(self, None)

@@ -1,0 +1,73 @@
+"""A closure of ``__init__`` leads to the proxy of a `SharedNode`, and must act as with any node."""
+
+import socket
+
+import raftd
+
+STATEMENTS = [
+    "seen = self.count",
+    "self.count += 5",
+    "self.names.append(self.count)",
+    "self.added = 1; seen = self.added",
+    "del self.added; seen = hasattr(self, 'added')",
+    "seen = self._total",
+    "self._total += 1",
+    "self._log.append(1)",
+    "seen = self._unstored",
+    "self.till.cash += 1; seen = self.till.cash",
+    "seen = [len(self.stock), self.stock['a'], list(self.stock), self.stock.items['a']]",
+    "seen = self.summary()",
+    "self.till, self.spare = self.spare, self.till; seen = self.till.cash",
+    "self.stock = raftd.ReplicatedDict({'b': 1}); seen = list(self.stock)",
+]
+READS = ["seen = [self.count, self._total, self._unstored, len(self.stock), self.summary()]"]
+
+
+class Till(raftd.Replicated):
+    def __init__(self):
+        self.cash = 0
+
+
+class Shop(raftd.Replicated):
+    def __init__(self):
+        self.count, self.names, self._total, self._log, self._unstored = 0, [], 0, [], 7
+        self.stock, self.till, self.spare = raftd.ReplicatedDict(), Till(), Till()
+
+        def run(statement):
+            exec(statement, names := {"self": self, "raftd": raftd})
+            return names.get("seen")
+
+        self._run = run
+
+    @raftd.replicated
+    def store_private(self):
+        self._total, self._log = 10, [0]
+
+    @raftd.replicated
+    def call(self, statement):
+        self.count += 1
+        self.stock["a"] = self.count
+        return self._run(statement)
+
+    @raftd.readonly
+    def read(self, statement):
+        return self._run(statement)
+
+    @raftd.readonly
+    def summary(self):
+        return [self.count, self.names, self._total, self._log, self.till.cash, self.spare.cash]
+
+
+def _results(kind, directory):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        peers = {1: f"127.0.0.1:{free.getsockname()[1]}"}
+    shop, timing = Shop(), {"election_timeout": 0.2, "heartbeat": 0.02}
+    with kind(1, peers, data_dir=directory, objects={"shop": shop}, **timing):
+        shop.store_private()
+        calls = {each: (shop.call(each), shop.summary.blocking()) for each in STATEMENTS}
+        return calls | {each: shop.read.blocking(each) for each in READS}
+
+
+def test_a_closure_acts_within_the_call_or_read(tmp_path_factory):
+    plain = _results(raftd.BlockingNode, tmp_path_factory.mktemp("plain"))
+    assert _results(raftd.SharedNode, tmp_path_factory.mktemp("shared")) == plain
