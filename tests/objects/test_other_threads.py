@@ -1,0 +1,279 @@
+"""The program's other threads may run at any point of a start, a call, a read or a snapshot."""
+
+import enum
+import gc
+import random
+import sys
+from collections import Counter, OrderedDict, defaultdict, deque
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass, field, make_dataclass
+from functools import cached_property
+from threading import Event
+
+import pydantic
+import pytest
+
+import raftd
+from raftd.objects.format import classes
+from raftd.objects.state.runner import run_read
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+
+@contextmanager
+def _switching(action, may_switch=lambda: True):
+    """Run an action in another thread, before lines of raftd and of ``copy``."""
+
+    def trace(frame, event, _):
+        if not frame.f_globals.get("__name__", "").startswith(("raftd.objects.", "copy")):
+            return None
+        if event == "line" and may_switch():
+            pool.submit(action).result()
+        return trace
+
+    with ThreadPoolExecutor(1) as pool:
+        former = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            yield
+        finally:
+            sys.settrace(former)
+
+
+def _at_random(share, seed=0):
+    numbers = random.Random(seed)
+    return lambda: numbers.random() < share
+
+
+def _record(node):
+    while command := node.machine._raftd_next_command([node.machine.features()]):
+        node.apply(command)
+
+
+# --- declarations -------------------------------------------------------------------------------
+
+
+def test_recorded_classes_are_declared_during_a_start(member, declared):
+    kinds = [raftd.storable(enum.Enum(f"Kind{number}", "A")) for number in range(100)]
+    _record(node := member(raftd.ReplicatedCounter, 4))
+    declared.clear()
+    with _switching(lambda: kinds and raftd.storable(kinds.pop()), _at_random(0.005)):
+        assert node.restarted().call("add", 2) == 2
+
+
+@pytest.mark.parametrize("event", ["snapshot", "schema", "call"])
+def test_a_running_node_leaves_the_factories_of_a_later_class_alone(member, event):
+    """One might wait for the import of its module, which is waiting for a call."""
+    raftd.storable(enum.Enum("Kind", "A"))
+    node, runs = member(raftd.ReplicatedCounter, 4), []
+    features = node.machine.features()
+    command = node.machine._raftd_next_command([features])
+    if event != "schema":
+        node.apply(command)
+
+    @raftd.storable
+    @dataclass
+    class Plugin:
+        tags: list = field(default_factory=lambda: runs.append(1))
+
+    if event == "snapshot":
+        node.install(node.checkpoint())
+    elif event == "schema":
+        node.apply(command)
+    else:
+        node.machine.state.unstored.add("value")
+        node.machine.state.sends_initial_values = True
+        assert not node.machine.lacks(node.command("add", 1), features)
+        assert node.machine.lacks(node.command("gone.add", 1), features)
+    assert not runs
+
+
+# --- values -------------------------------------------------------------------------------------
+
+
+class Helper:
+    def __init__(self):
+        self.host, self.port = "a", 1
+
+    @cached_property
+    def url(self):
+        return f"{self.host}:{self.port}"
+
+
+@dataclass
+class Settings(Helper):
+    host: str = "a"
+    port: int = 1
+
+
+class Model(pydantic.BaseModel, Helper):
+    host: str = "a"
+    port: int = 1
+
+
+VALUES = {
+    "object": Helper,
+    "dataclass": Settings,
+    "model": Model,
+    "dict": lambda: {"a": 1, "b": 2},
+    "defaultdict": lambda: defaultdict(int, a=1, b=2),
+    "OrderedDict": lambda: OrderedDict(a=1, b=2),
+    "Counter": lambda: Counter("ab"),
+    "set": lambda: set("ab"),
+    "deque": lambda: deque("ab"),
+}
+
+
+def _change(value):
+    """Add or remove an item, or the value of a cached property."""
+    if isinstance(value, deque):
+        value.rotate()
+    elif isinstance(value, set):
+        value ^= {"url"}
+    elif not (items := value if isinstance(value, dict) else vars(value)).pop("url", None):
+        items["url"] = 1
+
+
+def _holder(value):
+    class Holder(raftd.Replicated):
+        def __init__(self):
+            self._value = value
+
+        @raftd.replicated
+        def use(self, *_):
+            return bool(self._value)
+
+        @raftd.readonly
+        def get(self):
+            return self._value
+
+    return Holder
+
+
+@pytest.mark.parametrize("use", ["start", "call", "read"])
+@pytest.mark.parametrize("kind", VALUES)
+def test_a_private_value_changes_while_it_is_copied(member, kind, use):
+    value = VALUES[kind]()
+    arguments = [value] * (type(value) in map(raftd.storable, (Settings, Model)))
+
+    class Root(raftd.Replicated):
+        def __init__(self):
+            self.part = _holder(value)()
+
+    node = member(Root, 4)
+    run = {
+        "start": node.restarted,
+        "call": lambda: node.call("part.use", *arguments),
+        "read": node.root.part.get,
+    }[use]
+    with _switching(lambda: _change(value), _at_random(0.1)):
+        assert all(run() for _ in range(2 if use == "start" else 8))
+
+
+@pytest.mark.parametrize("kind", ["defaultdict", "OrderedDict"])
+def test_a_large_value_changes_at_each_garbage_collection(member, kind):
+    """On Python 3.11 a finalizer lets other threads run even inside ``list(d.items())``."""
+    value = VALUES[kind]()
+    value.update(dict.fromkeys(range(5000)))
+    node = member(_holder(value), 4)
+    gc.callbacks.append(callback := lambda phase, _: phase == "start" and _change(value))
+    try:
+        assert node.call("use")
+    finally:
+        gc.callbacks.remove(callback)
+
+
+# --- setters ------------------------------------------------------------------------------------
+
+
+class Dial(raftd.Replicated):
+    def __init__(self):
+        self._level, self._log = 0, []
+
+    @raftd.replicated
+    def seen(self):
+        return [self._level, self._log]
+
+    @raftd.readonly
+    def look(self, change):
+        change(self)
+
+    run = property(fset=lambda self, change: change(self))
+
+
+CHANGES = {
+    "assign": lambda dial: setattr(dial, "_level", 1),
+    "delete": lambda dial: vars(dial).pop("_level", None),
+    "append": lambda dial: dial._log.append(1),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_no_call_sees_the_change_of_a_setter_that_it_interrupts(member, change):
+    node = member(Dial, 4)
+    lock, is_due = node.machine.state.trace_lock, _at_random(0.2)
+
+    def call():
+        assert node.call("seen") == [0, []]
+
+    for _ in range(4):
+        with _switching(call, lambda: not lock._is_owned() and is_due()):
+            node.root.run = CHANGES[change]
+        call()
+
+
+@pytest.mark.parametrize("ways", ["read setter", "setter read", "setter setter"])
+def test_no_call_sees_a_change_that_follows_the_end_of_another_use(member, ways):
+    node, has_fetched, may_end = member(Dial, 4), Event(), Event()
+    uses = {"read": node.root.look, "setter": lambda change: setattr(node.root, "run", change)}
+    first, second = map(uses.get, ways.split())
+
+    def append(dial):
+        log = dial._log
+        may_end.set()
+        ended.result()
+        log.append(1)
+
+    with ThreadPoolExecutor(1) as pool:
+        ended = pool.submit(first, lambda dial: (dial._log, has_fetched.set(), may_end.wait()))
+        has_fetched.wait()
+        second(append)
+    assert node.call("seen") == [0, []]
+
+
+def test_the_program_resets_a_cache_during_a_linearizable_read(member):
+    node = member(Dial, 4)
+
+    def fill(dial):
+        vars(dial)["_log"].append(1)
+        dial._level = 1
+
+    for seed in range(60):
+        node.root._level = 0
+        node.root.look(CHANGES["append"])
+        with _switching(lambda: setattr(node.root, "_log", []), _at_random(0.003, seed)):
+            run_read(node.machine.state, "look", [fill], {})
+
+
+# --- wrappers -----------------------------------------------------------------------------------
+
+
+def test_a_class_counts_as_prepared_only_with_all_its_wrappers(member):
+    """Another thread, or another node of this process, does not wait for them after that."""
+    former = raftd.storable(make_dataclass("Job", [("size", int, 1), ("gone", int, 0)]))
+    _record(node := member(raftd.ReplicatedDict, 4))
+    node.call("set", "a", former(gone=1))
+    job = raftd.storable(make_dataclass("Job", [("size", int, 2)]))
+    holder = raftd.storable(pydantic.create_model("Holder", job=(job, ...)))
+    constructor, dump, seen = job.__init__, holder.model_dump, set()
+
+    def look():
+        if classes.BY_TYPE[job].follows_log:
+            seen.add(("defaults", job.__init__ is not constructor))
+        if "_raftd_carried" in vars(job):
+            seen.add(("fields", holder.model_dump is not dump))
+
+    with _switching(look):
+        assert node.restarted().root["a"].size == 1
+    assert seen == {("defaults", True), ("fields", True)}
