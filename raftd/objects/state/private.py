@@ -52,6 +52,7 @@ _SETS: Final[dict[type, Any]] = {
     OrderedSet: OrderedSet,
     OrderedFrozenSet: OrderedFrozenSet,
 }
+_COLLECTIONS: Final = (defaultdict, OrderedDict, Counter, deque)
 SHARED_PACKAGES: Final = frozenset(
     "_asyncio _contextvars _queue _thread _weakrefset asyncio concurrent logging multiprocessing"  # noqa: SIM905
     " queue selectors socket ssl threading weakref zoneinfo"
@@ -584,7 +585,7 @@ class _Saver(_Copier):
         outer = self._is_in_declared
         if not (outer or is_watched(type(value))):
             return value
-        is_container = type(value) in (defaultdict, OrderedDict, Counter, deque)
+        is_container = type(value) in _COLLECTIONS
         self.has_objects |= not is_container
         self._is_in_declared = outer or type(value) in classes.BY_TYPE  # Hooks may store any part.
         try:
@@ -631,15 +632,17 @@ def _copy_containers(value: Any, declared: bool, done: dict[int, tuple[Any, Any]
     # Another thread may change the value, so it is copied in one step, and not used after that.
     is_ordered = type(value) is OrderedDict and not vars(value)
     result: Any = value.copy() if is_ordered else copy.copy(value)
+    # But the constructor or ``append`` of a subclass may have dropped or moved items.
+    source: Any = result if type(value) in (dict, list, *_COLLECTIONS) else value
     if declared:  # It may contain itself. Cluster version 2 copies as release 0.2.0 does.
         done[id(value)] = value, result
     if isinstance(value, dict):
-        for key, item in list(result.items()):
+        for key, item in list(source.items()):
             result[key] = _copy_containers(item, declared, done)
     elif isinstance(value, list):
-        result[:] = [_copy_containers(item, declared, done) for item in result]
+        result[:] = [_copy_containers(item, declared, done) for item in source]
     elif declared and isinstance(value, deque):
-        items = [_copy_containers(item, declared, done) for item in result]
+        items = [_copy_containers(item, declared, done) for item in list(source)]
         result.clear()
         result.extend(items)
     return result

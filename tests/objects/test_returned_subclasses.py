@@ -1,0 +1,29 @@
+"""A read returns all items of a container, also of one that ``copy.copy`` does not reproduce."""
+
+from collections import Counter, OrderedDict, defaultdict, deque
+
+import pytest
+
+import raftd
+
+BASES = [list, deque, dict, defaultdict, OrderedDict, Counter]
+METHODS = {
+    "__init__": lambda self, *_: None,
+    "__copy__": lambda self: type(self)(),
+    "append": lambda self, item: self.insert(0, item),
+}
+
+
+class Holder(raftd.Replicated):
+    @raftd.readonly
+    def get(self):
+        return self._value
+
+
+@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize("base", BASES)
+def test_a_subclass_keeps_its_items_and_their_order(member, base, method):
+    holder = member(Holder, 4).root
+    value = holder._value = type("Own", (base,), {method: METHODS[method]})()
+    (value.update if isinstance(value, dict) else value.extend)({"b": 1, "a": 2})
+    assert list(holder.get()) == ["b", "a"]
