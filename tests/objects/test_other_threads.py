@@ -89,6 +89,19 @@ def test_a_running_node_leaves_the_factories_of_a_later_class_alone(member, even
     assert not runs
 
 
+def test_a_snapshot_takes_no_later_class_for_a_renamed_one(member, declared):
+    raftd.storable(enum.Enum("Kind", "A"))
+    _record(leader := member(raftd.ReplicatedCounter, 4))
+    leader.call("add", 2)
+    declared.clear()
+    node = member(raftd.ReplicatedCounter, 4)
+    raftd.storable(enum.Enum("Plugin", "A"))
+    node.install(leader.checkpoint())
+    assert node.root.value == 2
+    with pytest.raises(raftd.CannotApply, match="if that is a rename"):
+        member(raftd.ReplicatedCounter, 4).install(leader.checkpoint())
+
+
 # --- values -------------------------------------------------------------------------------------
 
 

@@ -323,7 +323,7 @@ class _Admission:
         in_use = {key for key, part in schema.parts.items() if not part.is_retired}
         if not in_use or schema.family == schemas.OBJECT:
             return ""
-        own = own_schemas(self._state, classes.BY_NAME.keys() - self._recorded.keys())
+        own = own_schemas(self._state, self._state.declared - self._recorded.keys())
         new = [k for k in own if own[k].family != schemas.OBJECT]
         alike = [k for k in new if (own[k].family, {*own[k].parts}) == (schema.family, in_use)]
         # It may have changed as well, and the first method to use a value would stop all members.

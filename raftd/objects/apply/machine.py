@@ -22,6 +22,7 @@ from raftd.objects.apply.persist import (
 from raftd.objects.apply.queries import ASK_AGAIN, CHUNK, READ, Queries
 from raftd.objects.apply.version1 import RECORD_KEY, apply_call, first_record, tables_of
 from raftd.objects.calling.local import capture, place_of
+from raftd.objects.format import classes
 from raftd.objects.format.batch import groups_in, remembered
 from raftd.objects.format.calls import join, parse_command, portable
 from raftd.objects.format.codec import decode, encode
@@ -131,6 +132,7 @@ class ObjectMachine(StateMachine):
                 for name in state.tables[path].rows:
                     note_replaced(state, join(path, name), attributes_of(instance).get(name))
             recording.note_mangled(state)
+            state.declared = set(classes.BY_NAME)
             state.initial = state.tables
         self._recent_commands.clear()
         former, self._opened_with = self._opened_with, reader

@@ -63,6 +63,7 @@ class State:
         self.schemas: dict[str, Schema] = dict(applying.schemas)
         self.schemas_id = ""  # Tells a client whether its copy of them is current.
         self.redirected: list[type] = []  # See `defaults.follow`.
+        self.declared: set[str] = set()  # The names of the classes when a node first started.
         self.mangled: dict[str, Schema] = {}  # Those of its objects, as this program has them.
         # Stored attributes whose value the program may have changed in place.
         self.handed_out: set[Attribute] = set()
