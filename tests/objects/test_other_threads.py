@@ -255,6 +255,32 @@ def test_no_call_sees_a_change_that_follows_the_end_of_another_use(member, ways)
     assert node.call("seen") == [0, []]
 
 
+class StoredDial(Dial):
+    @raftd.replicated
+    def store(self):
+        self._level, self._log, self.shown = 5, [5], 5
+
+    @raftd.readonly
+    def get(self):
+        return [getattr(self, name, None) for name in ("_level", "_log", "shown")]
+
+
+STORED_CHANGES = CHANGES | {"public": lambda dial: vars(dial).update(shown=1)}
+
+
+@pytest.mark.parametrize("change", STORED_CHANGES)
+def test_a_linearizable_read_interrupts_a_setter_of_a_stored_attribute(member, change):
+    (node := member(StoredDial, 4)).call("store")
+    state = node.machine.state
+
+    def read():
+        return run_read(state, "get", [], {})
+
+    with _switching(read, lambda: not state.trace_lock._is_owned()):
+        node.root.run = STORED_CHANGES[change]
+    assert read() == [5, [5], 5]
+
+
 def test_the_program_resets_a_cache_during_a_linearizable_read(member):
     node = member(Dial, 4)
 

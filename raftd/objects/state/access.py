@@ -281,8 +281,7 @@ class Watch:
                 self._use(instance, key)
             if self._setter and _is_plain(type(instance), key[1]):
                 # At once, or a call could reset the attribute first, and later ones would see it.
-                change: Any = object.__setattr__ if value else object.__delattr__
-                change(instance, key[1], *value)
+                _change(instance, key[1], *value)
                 return True
         return False
 
@@ -346,6 +345,12 @@ def _is_plain(kind: type, name: str) -> bool:
     """Return whether an attribute is assigned and deleted without any code of the program."""
     member = inspect.getattr_static(kind, name, None)
     return name in layout(kind).slots or not inspect.isdatadescriptor(member)
+
+
+def _change(instance: Stateful, name: str, *value: Any) -> None:
+    """Assign an attribute, or delete it."""
+    change: Any = object.__setattr__ if value else object.__delattr__
+    change(instance, name, *value)
 
 
 def _is_held(instance: Stateful, name: str) -> bool:
@@ -453,15 +458,17 @@ def _attributes(instance: Stateful, state: State, path: str) -> dict[str, Any]:
         return get_attribute(instance, name, lambda _, key: own[key])
 
     def assign(name: str, *value: Any) -> bool:
-        is_stored = state.row_of(path, name) is not None
-        is_cache = name in layout(type(instance)).caches
-        if is_stored:
+        if state.row_of(path, name) is not None:
+            if not intercept(instance, name, *value):
+                change: Any = own.__setitem__ if value else own.__delitem__
+                change(name, *value)
             state.handed_out.add((path, name))
-        elif watch is not None and watch._state is state and name[:1] != "_" and not is_cache:
+            return True
+        is_cache = name in layout(type(instance)).caches
+        if watch is not None and watch._state is state and name[:1] != "_" and not is_cache:
             return watch.set(instance, (path, name), value)
         # Any other is a cache, which only some members are filling now.
-        is_guarded = is_stored or (name[:1] == "_" and not is_cache)
-        return is_guarded and intercept(instance, name, *value)
+        return name[:1] == "_" and not is_cache and intercept(instance, name, *value)
 
     return Attributes(own, names, get, assign)
 
@@ -508,12 +515,15 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
     if is_stored:
         if watch := _watch_of(instance, state, (path, name)):
             watch._see((path, name))
+        # First, or a linearizable read could clear the mark, and later ones would see the change.
+        if is_plain := _is_plain(type(instance), name):
+            _change(instance, name, *value)
         state.handed_out.add((path, name))
-    elif watch := _watch_of(instance, state, (path, name)):
+        return is_plain
+    if watch := _watch_of(instance, state, (path, name)):
         return watch.set(instance, (path, name), value)
-    else:
-        state.untraced.pop((path, name), None)  # The program means it.
-        state.read_aids.pop((path, name), None)
+    state.untraced.pop((path, name), None)  # The program means it.
+    state.read_aids.pop((path, name), None)
     return False
 
 
