@@ -18,9 +18,11 @@ from raftd.objects.state.base import (
     Scope,
     Stateful,
     attributes_of,
+    behind_proxy,
     built_in,
     dict_of,
     in_call,
+    is_read_by_its_node,
     layout,
 )
 
@@ -163,7 +165,7 @@ def _set_local(scope: Scope, name: str, *value: Any) -> None:
 
 def _check_writable(instance: Stateful, name: str) -> AbstractContextManager[None]:
     """Return the context in which to change an attribute outside a call; else AttributeError."""
-    place = instance._raftd
+    place = (behind_proxy(instance) if is_read_by_its_node(instance) else instance)._raftd
     if not isinstance(place, Place):
         return nullcontext()
     state = place.state

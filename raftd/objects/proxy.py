@@ -5,13 +5,14 @@ import inspect
 import logging
 from abc import abstractmethod
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
+from threading import get_ident
 from types import CodeType
 from typing import Any, Final
 
 from raftd.objects.format.calls import ObjectCall, join
 from raftd.objects.format.codec import is_storable
-from raftd.objects.format.features import applying
+from raftd.objects.format.features import applying, converting
 from raftd.objects.format.namespaces import defined_in
 from raftd.objects.format.tables import DELETED, DICT
 from raftd.objects.state.access import get_attribute
@@ -25,7 +26,7 @@ from raftd.objects.state.base import (
     layout,
 )
 from raftd.objects.state.link import ObjectRoute
-from raftd.objects.state.private import belongs_to_process, is_resource
+from raftd.objects.state.private import belongs_to_process, is_in, is_resource
 from raftd.objects.state.runner import ATTRIBUTE
 from raftd.objects.state.state import State
 from raftd.objects.state.views import FrozenItems, FrozenList
@@ -104,6 +105,8 @@ def _proxy_class(kind: type[Stateful]) -> type[Stateful]:
             return _own(instance, name) if is_internal else _get(instance, kind, name)
 
         def missing(instance: Stateful, name: str) -> Any:
+            if layout(kind).has_own_getattr and behind_proxy(instance) is not instance:
+                return kind.__getattr__(instance, name)  # type: ignore[attr-defined]
             raise AttributeError(f"the node's {kind.__name__} has no attribute {name!r}")
 
         namespace = {
@@ -135,7 +138,8 @@ def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
         )
     elif _may_be_outdated(link, instance, kind, name):
         vars(instance).pop(name, None)
-    elif _is_never_stored(instance, kind, name):
+    elif applying.version or _is_never_stored(instance, kind, name):
+        # A node in this process could not answer its own callback.
         return _own(instance, name)
     # This process has a value of its own, which counts unless a call has stored one.
     call = ObjectCall(ATTRIBUTE, parent, (name,), {})
@@ -155,12 +159,15 @@ def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
 
 
 def _get_for_callback(proxy: Stateful, hosted: Any, name: str) -> Any:
-    """Return a stored attribute from the node's object, and any other from its proxy."""
+    """Return a stored attribute from the node's object; in a read also a cache or other data."""
     (state, path), copy = hosted._raftd, in_call(hosted)
     if state.row_of(path, name) is None and (copy is None or name not in copy._raftd.assigned):
-        return _own(proxy, name)
+        if copy is not None and name in layout(type(hosted)).caches:
+            return converting(partial(_own, proxy), name)  # The call may still fail.
+        if state.reader != get_ident() or _is_never_stored(proxy, type(hosted), name):
+            return _own(proxy, name)
     value = getattr(hosted, name)
-    if isinstance(value, Stateful) and type(value._raftd) is Place:
+    if isinstance(value, Stateful) and type(value._raftd) is Place and is_in(state, value):
         # A nested object stays a proxy, since the program may pass it to a task.
         marker = value._raftd_marker.decode()
         return _value(_own(proxy, "_raftd").state, type(hosted), value._raftd.path, marker, None)
@@ -194,8 +201,6 @@ def _warn_of_kept_cache(where: str) -> None:
 
 def _is_never_stored(instance: Stateful, kind: type[Stateful], name: str) -> bool:
     """Return whether an attribute is a method, a constant, or a lock or the like."""
-    if applying.version:
-        return True  # A callback of the node in this process, which could not answer meanwhile.
     own = attributes_of(instance)
     if name in own:
         return belongs_to_process(own[name])

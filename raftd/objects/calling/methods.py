@@ -246,7 +246,7 @@ class Method(Generic[P, R]):
     def blocking(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
         if type(bound.__self__._raftd) is Scope:
             return self._nested(bound.__self__, args, kwargs)
-        link, call = self._prepare(bound, args, kwargs)
+        link, call = self._prepare(_for_waiting(bound), args, kwargs)
         return link.invoke(call)
 
     def asynchronous(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
@@ -320,7 +320,7 @@ class ReadOnlyMethod(Method[P, R]):
     def blocking(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
         if type(bound.__self__._raftd) is Scope:
             return self._nested(bound.__self__, args, kwargs)
-        link, call = self._prepare(bound, args, kwargs)
+        link, call = self._prepare(_for_waiting(bound), args, kwargs)
         return link.read(call, fresh=True)
 
     def asynchronous(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
@@ -356,12 +356,18 @@ class WaitingMethod(Method[P, R]):
     def blocking(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
         if type(bound.__self__._raftd) is Scope:
             return self._nested(bound.__self__, args, kwargs)
-        link, procedure = self._start(bound, args, kwargs)
+        link, procedure = self._start(_for_waiting(bound), args, kwargs)
         return link.run(procedure)
 
     def asynchronous(self, bound: _Bound, args: _Args, kwargs: _Keywords) -> Any:
         link, procedure = self._start(bound, args, kwargs)
         return link.run_async(procedure)
+
+
+def _for_waiting(bound: _Bound) -> _Bound:
+    """Return the node's own method, which refuses, if a `SharedNode` would wait for itself."""
+    hosted = behind_proxy(bound.__self__)
+    return bound if hosted is bound.__self__ else bound._raftd_rebound(hosted)
 
 
 def _cannot_wait(*_: object, **__: object) -> None:

@@ -12,6 +12,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial, wraps
 from typing import Any, Final
@@ -34,6 +35,7 @@ from raftd.objects.state.base import (
     behind_proxy,
     dict_of,
     in_call,
+    is_read_by_its_node,
     layout,
 )
 from raftd.objects.state.equality import are_equal
@@ -510,6 +512,12 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         if _assign_in_call(BUILT_IN[PLAIN_OBJECT], instance, name, *value):
             return True
         _note_use_by_callback(instance, state, (path, name), *value)
+    if name[0] == "_" and is_read_by_its_node(instance) and _is_plain(type(instance), name):
+        # It may be a cache, which calls must reset, or a value for the program; so both get it.
+        if not intercept(hosted := behind_proxy(instance), name, *value):
+            with suppress(AttributeError):
+                _change(hosted, name, *value)
+        return not value and name not in attributes_of(instance)
     if name[0] != "_" or state.initial is None:
         return False
     if is_stored:

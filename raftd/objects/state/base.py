@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from threading import get_ident
 from types import MemberDescriptorType
-from typing import Any, ClassVar, Final, NamedTuple, TypeVar
+from typing import Any, ClassVar, Final, NamedTuple, TypeVar, cast
 
 from raftd.objects.format.calls import MethodSpec, join
 from raftd.objects.format.codec import ItemView
@@ -91,6 +91,12 @@ def behind_proxy(instance: Stateful) -> Any:
     if hosted.reader == get_ident() or (is_call and applying.features.follows_references):
         return hosted.objects.get(place.path, instance)
     return instance
+
+
+def is_read_by_its_node(instance: Stateful) -> bool:
+    """Return whether a read-only method on a `SharedNode` has reached this proxy."""
+    hosted = behind_proxy(instance)
+    return hosted is not instance and cast(Place, hosted._raftd).state.reader == get_ident()
 
 
 class ItemTable:
