@@ -1,7 +1,7 @@
 """A closure of ``__init__`` leads to the proxy of a `SharedNode`, and must act as with any node."""
 
 import socket
-from functools import cached_property
+from functools import cached_property, partial
 
 import raftd
 
@@ -59,6 +59,14 @@ class Shop(raftd.Replicated):
             return names.get("seen")
 
         self._run = run
+        self._listeners = [partial(self.stock.set, "a", 0), partial(Shop._restock, self)]
+
+    def _restock(self):
+        self.stock["a"] += 7
+
+    @raftd.replicated
+    def notify(self):
+        return [listener() for listener in self._listeners], self.stock["a"]
 
     level = property(fset=lambda self, level: setattr(self, "_level", level))
     doubled = cached_property(lambda self: 2 * self.count)
@@ -99,6 +107,8 @@ def _results(kind, directory):
         peers = {1: f"127.0.0.1:{free.getsockname()[1]}"}
     shop, timing = Shop(), {"election_timeout": 0.2, "heartbeat": 0.02}
     with kind(1, peers, data_dir=directory, objects={"shop": shop}, **timing):
+        shop._listeners.append(lambda: "later")
+        assert shop.notify() == [[None, None, "later"], 7]
         shop.store_private()
         calls = {each: (shop.call(each), shop.summary.blocking()) for each in STATEMENTS}
         reads = [(shop.read.blocking(each), shop.invalidate()) for each in READS for _ in range(2)]

@@ -1,19 +1,20 @@
 """Calls of an object that belongs to no node, as in a unit test."""
 
 from copy import deepcopy
+from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
 from raftd.objects.calling.retries import key_reused
 from raftd.objects.format.calls import ObjectCall, failure, join, outcome, parse_command, success
-from raftd.objects.format.features import applying
+from raftd.objects.format.features import applying, using
 from raftd.objects.format.tables import Table
 from raftd.objects.state.absorb import absorb
 from raftd.objects.state.access import guard_assignments
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
 from raftd.objects.state.captured import forget_unused, note_replaced
 from raftd.objects.state.link import ObjectRoute, Pause
-from raftd.objects.state.private import duplicate, note_initial_private
+from raftd.objects.state.private import duplicate, inner_values, note_initial_private, reachable
 from raftd.objects.state.publish import commit
 from raftd.objects.state.runner import LOCAL_FAULTS, run_call, run_read
 from raftd.objects.state.state import State
@@ -76,8 +77,15 @@ def clone(instance: R) -> R:
     for copy in copies.values():
         for name, value in attributes_of(copy).items():
             if name[0] == "_":
+                # A container with partials stays shared, so that the program can add listeners.
+                place_of(result).state.partials |= {
+                    each: duplicate(each, name, copy_of, ordered=False)
+                    for each in reachable(value, inner_values).values()
+                    if type(each) is partial
+                }
                 referred.clear()
-                rebound = duplicate(value, name, copy_of, ordered=False)
+                with using(replace(applying.features, follows_references=False)):
+                    rebound = duplicate(value, name, copy_of, ordered=False)
                 assign(copy, name, rebound if referred else value)
     return result
 

@@ -374,6 +374,8 @@ class _Copier:
             is_method = type(part) is MethodType or hasattr(type(part), "_raftd_rebound")
             return self._method(part) if is_method else part
 
+        if self._ordered and applying.transaction is not None:
+            value = applying.transaction.state.partials.get(value, value)
         parts = [value.func, *value.args, *value.keywords.values()]
         bound = list(map(bind, parts))
         if all(map(operator.is_, parts, bound)):

@@ -42,6 +42,7 @@ class State:
         self.busy = False  # A call runs without a node.
         self.machine: Any = None  # Its `ObjectMachine`, once it has one.
         self.hosted: State | None = None  # Of a `SharedNode`'s proxy: the copy for its node.
+        self.partials: dict[Any, Any] = {}  # Of that copy: its own for each ``partial`` it shares.
         # The tables and objects that ``__init__`` created; set when a node first starts.
         self.initial: dict[str, Table] | None = None
         self.prototypes: dict[str, Any] = {}
