@@ -19,6 +19,7 @@ STATEMENTS = [
     "seen = [len(self.stock), self.stock['a'], list(self.stock), self.stock.items['a']]",
     "seen = self.summary()",
     "seen = self.till.euros",
+    "seen = [type(iter(each)) is type(iter([])) for each in (self.stock, self.jobs)]",
     "seen = self._first",
     "self.till, self.spare = self.spare, self.till; seen = self.till.cash",
     "self.stock = raftd.ReplicatedDict({'b': 1}); seen = list(self.stock)",
@@ -26,6 +27,7 @@ STATEMENTS = [
 READS = [
     "seen = [self.count, self._total, self._unstored, len(self.stock), self.summary()]",
     "seen = self.till.euros",
+    "seen = [type(iter(each)) is type(iter([])) for each in (self.stock, self.jobs)]",
     "seen = self.doubled",
     "seen = self._index.setdefault('a', self.count)",
     "self._memo = self._memo or self.count; seen = self._memo",

@@ -488,6 +488,7 @@ def iterate(collection: Any, part: Part, whole: Callable[[Any], Iterable[Any]]) 
     Args:
         whole: Returns all of them, wherever the collection is.
     """
+    collection = behind_proxy(collection)
     if applying.version and (copy := in_call(collection)) is not None:
         collection = applying.transaction.for_callback(copy)
     binding = collection._raftd
