@@ -19,6 +19,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView
 from contextlib import suppress
 from datetime import tzinfo
 from functools import cached_property, lru_cache, partial
+from inspect import isfunction
+from itertools import chain
 from pathlib import PurePath
 from types import (
     GetSetDescriptorType,
@@ -421,7 +423,29 @@ class _Copier:
             raise
         except Exception:
             return self._note(value, self._shared(value))  # What cannot be copied is not mere data.
+        kind: Any = type(value)
+        if applying.features.follows_references and (base := _container_base(kind)):
+            self._refill(base, value, result)
         return result
+
+    def _refill(self, base: Any, value: Any, result: Any) -> None:
+        """Put the items back that the methods of a subclass may have dropped, moved or changed."""
+        base.clear(result)
+        if issubclass(base, dict):
+            flat = list(chain.from_iterable(base.items(value)))  # In one step, as in `parts_of`.
+            for key, item in zip(flat[::2], flat[1::2], strict=True):
+                base.__setitem__(result, self._key(key), self.copy(item))
+        else:
+            base.extend(result, map(self.copy, list(base.__iter__(value))))
+
+
+@lru_cache(1024)
+def _container_base(kind: type) -> type | None:
+    """Return the container that a class extends, unless the class says how it is copied."""
+    base = next((each for each in (OrderedDict, dict, list, deque) if issubclass(kind, each)), None)
+    own = [each for each in kind.__mro__ if each not in (object, dict, list, *_COLLECTIONS)]
+    hooks = "__new__", "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__"
+    return base if own and not any(hook in vars(each) for each in own for hook in hooks) else None
 
 
 def _set_state(instance: Any, state: Any) -> None:
@@ -620,6 +644,12 @@ def copy_containers(value: Any, *, declared: bool = False) -> Any:
     return _copy_containers(value, declared, {})
 
 
+def _hides_items(value: Any) -> bool:
+    """Recognize a dict such as a ``MultiDict``, of which only its own ``__copy__`` has all."""
+    kind: Any = type(value)
+    return isinstance(value, dict) and hasattr(kind, "__copy__") and isfunction(kind.items)
+
+
 def _copy_containers(value: Any, declared: bool, done: dict[int, tuple[Any, Any]]) -> Any:
     if type(value) in _PLAIN:
         return value
@@ -638,7 +668,10 @@ def _copy_containers(value: Any, declared: bool, done: dict[int, tuple[Any, Any]
     source: Any = result if type(value) in (dict, list, *_COLLECTIONS) else value
     if declared:  # It may contain itself. Cluster version 2 copies as release 0.2.0 does.
         done[id(value)] = value, result
-    if isinstance(value, dict):
+    if declared and result is not value and _hides_items(result):
+        for key, item in list(dict.items(result)):
+            dict.__setitem__(result, key, _copy_containers(item, declared, done))
+    elif isinstance(value, dict):
         for key, item in list(source.items()):
             result[key] = _copy_containers(item, declared, done)
     elif isinstance(value, list):
