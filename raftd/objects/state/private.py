@@ -7,7 +7,6 @@ What serves the process is shared instead, and its changes are its own: callback
 files and connections.
 """
 
-import copy
 import dataclasses
 import enum
 import logging
@@ -19,8 +18,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView
 from contextlib import suppress
 from datetime import tzinfo
 from functools import cached_property, lru_cache, partial
-from inspect import isfunction
-from itertools import chain
 from pathlib import PurePath
 from types import (
     GetSetDescriptorType,
@@ -40,13 +37,14 @@ from raftd.objects.format.namespaces import defined_in, members_of
 from raftd.objects.format.placeholders import Unknown, meaning
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
+from raftd.objects.state import subclasses
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
 from raftd.objects.state.state import State
 
 Own = Callable[[Stateful], Stateful | None]
 """Returns the stand-in for an object of the state in question; None for any other."""
 
-_PLAIN: Final = frozenset({str, int, bool, bytes, type(None)})
+PLAIN: Final = frozenset({str, int, bool, bytes, type(None)})
 _IMMUTABLE: Final = frozenset({float, complex, range, re.Pattern, *standard_types.BY_TYPE})
 _SETS: Final[dict[type, Any]] = {
     set: OrderedSet,
@@ -54,7 +52,7 @@ _SETS: Final[dict[type, Any]] = {
     OrderedSet: OrderedSet,
     OrderedFrozenSet: OrderedFrozenSet,
 }
-_COLLECTIONS: Final = (defaultdict, OrderedDict, Counter, deque)
+COLLECTIONS: Final = (defaultdict, OrderedDict, Counter, deque)
 SHARED_PACKAGES: Final = frozenset(
     "_asyncio _contextvars _queue _thread _weakrefset asyncio concurrent logging multiprocessing"  # noqa: SIM905
     " queue selectors socket ssl threading weakref zoneinfo"
@@ -131,7 +129,7 @@ def class_values(kind: type) -> tuple[str, ...]:
             or name.rpartition("__")[2].isupper()
             or name in layout(kind).local
             or hasattr(held, "__get__")
-            or held in {*_PLAIN, *_IMMUTABLE, tuple, frozenset, object}
+            or held in {*PLAIN, *_IMMUTABLE, tuple, frozenset, object}
         ):
             continue
         if isinstance(value, Stateful) or not _is_shared(held):
@@ -199,7 +197,7 @@ def is_data(kind: Any) -> bool:
         return True
     if _is_shared(kind) or issubclass(kind, (Stateful, Iterator)):
         return False
-    return not (kind in _PLAIN or kind in _IMMUTABLE or kind is object)
+    return not (kind in PLAIN or kind in _IMMUTABLE or kind is object)
 
 
 def is_watched(kind: Any) -> bool:
@@ -233,7 +231,7 @@ def reachable(first: Any, following: Callable[[Any], Iterable[Any]]) -> dict[int
         value = waiting.pop()
         # A class without a hash cannot be looked up, and its instances are never stored.
         metaclass: Any = type(type(value))
-        if metaclass.__hash__ and type(value) not in _PLAIN and id(value) not in found:
+        if metaclass.__hash__ and type(value) not in PLAIN and id(value) not in found:
             found[id(value)] = value
             waiting += following(value)
     return found
@@ -302,12 +300,14 @@ def duplicate(
         ordered: The copy is for a replicated method, so its sets have a fixed order.
         sharing: Is called with ``where`` and each part that is not copied.
     """
-    if type(value) in _PLAIN:
+    if type(value) in PLAIN:
         return value
     return _Copier(where, own, ordered, sharing).copy(value)
 
 
 class _Copier:
+    _trial: "_Trial | None" = None
+
     def __init__(
         self, where: str, own: Own, ordered: bool, sharing: Callable[[str, Any], None] | None = None
     ) -> None:
@@ -327,18 +327,18 @@ class _Copier:
 
     def copy(self, value: Any) -> Any:
         kind: Any = type(value)
-        if kind in _PLAIN or kind in _IMMUTABLE:
+        if kind in PLAIN or kind in _IMMUTABLE:
             return value
         if id(value) in self._done:
             return self._done[id(value)][1]
         if kind is list:
             result = self._note(value, [])
-            result += [item if type(item) in _PLAIN else self.copy(item) for item in value.copy()]
+            result += [item if type(item) in PLAIN else self.copy(item) for item in value.copy()]
             return result
         if kind is dict:
             result = self._note(value, {})
             for key, item in value.copy().items():
-                result[self._key(key)] = item if type(item) in _PLAIN else self.copy(item)
+                result[self._key(key)] = item if type(item) in PLAIN else self.copy(item)
             return result
         if kind is tuple:
             return tuple([self.copy(item) for item in value])
@@ -407,6 +407,21 @@ class _Copier:
         return method._raftd_rebound(stand_in)
 
     def _object(self, value: Any) -> Any:
+        is_exact = applying.features.follows_references or not applying.features.in_entry
+        kind: Any = type(value)
+        if not (is_exact and subclasses.base_of(kind)):
+            return self._reduced(value)
+        if self._stays_shared(value):
+            return self._note(value, self._shared(value))
+        return subclasses.rebuild(
+            value, self._done, key=self._key, item=self.copy, attribute=self.copy
+        )
+
+    def _stays_shared(self, container: Any) -> bool:
+        self._trial = self._trial or _Trial(self._where, self._own, self._ordered)
+        return self._trial.copy(container) is container
+
+    def _reduced(self, value: Any) -> Any:
         parts = parts_of(value)
         if parts is None or type(value) is object:
             return self._shared(value)
@@ -423,29 +438,13 @@ class _Copier:
             raise
         except Exception:
             return self._note(value, self._shared(value))  # What cannot be copied is not mere data.
-        kind: Any = type(value)
-        if applying.features.follows_references and (base := _container_base(kind)):
-            self._refill(base, value, result)
         return result
 
-    def _refill(self, base: Any, value: Any, result: Any) -> None:
-        """Put the items back that the methods of a subclass may have dropped, moved or changed."""
-        base.clear(result)
-        if issubclass(base, dict):
-            flat = list(chain.from_iterable(base.items(value)))  # In one step, as in `parts_of`.
-            for key, item in zip(flat[::2], flat[1::2], strict=True):
-                base.__setitem__(result, self._key(key), self.copy(item))
-        else:
-            base.extend(result, map(self.copy, list(base.__iter__(value))))
 
+class _Trial(_Copier):
+    """Copies as release 0.3.0 does. Programs rely on sharing the containers at which that fails."""
 
-@lru_cache(1024)
-def _container_base(kind: type) -> type | None:
-    """Return the container that a class extends, unless the class says how it is copied."""
-    base = next((each for each in (OrderedDict, dict, list, deque) if issubclass(kind, each)), None)
-    own = [each for each in kind.__mro__ if each not in (object, dict, list, *_COLLECTIONS)]
-    hooks = "__new__", "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__"
-    return base if own and not any(hook in vars(each) for each in own for hook in hooks) else None
+    _object = _Copier._reduced
 
 
 def _set_state(instance: Any, state: Any) -> None:
@@ -503,7 +502,7 @@ class Fingerprint:
 
     def _of(self, value: Any) -> Any:
         kind: Any = type(value)
-        if kind in _PLAIN or kind in _IMMUTABLE or issubclass(kind, enum.Enum):
+        if kind in PLAIN or kind in _IMMUTABLE or issubclass(kind, enum.Enum):
             self._has_data = self._has_data or value is not None
             return value if kind is str else (kind, repr(value) if kind in _IMMUTABLE else value)
         if kind is tuple:
@@ -593,7 +592,7 @@ class _Saver(_Copier):
         self._earlier, self._undone = earlier, undone
 
     def copy(self, value: Any) -> Any:
-        if type(value) in _PLAIN:
+        if type(value) in PLAIN:
             return value
         if found := self._earlier.get(id(value)) or self._done.get(id(value)):
             return found[1]
@@ -607,11 +606,14 @@ class _Saver(_Copier):
     def _method(self, method: Any) -> Any:
         return method
 
+    def _stays_shared(self, container: Any) -> bool:
+        return False
+
     def _object(self, value: Any) -> Any:
         outer = self._is_in_declared
         if not (outer or is_watched(type(value))):
             return value
-        is_container = type(value) in _COLLECTIONS
+        is_container = type(value) in COLLECTIONS
         self.has_objects |= not is_container
         self._is_in_declared = outer or type(value) in classes.BY_TYPE  # Hooks may store any part.
         try:
@@ -633,51 +635,3 @@ def save(
     result = saver.copy(value)
     copies.update(saver._done)
     return result, saver.has_objects
-
-
-def copy_containers(value: Any, *, declared: bool = False) -> Any:
-    """Return a copy that shares no built-in container with ``value``.
-
-    Args:
-        declared: Copy tuples and declared classes too. Other objects are always shared.
-    """
-    return _copy_containers(value, declared, {})
-
-
-def _hides_items(value: Any) -> bool:
-    """Recognize a dict such as a ``MultiDict``, of which only its own ``__copy__`` has all."""
-    kind: Any = type(value)
-    return isinstance(value, dict) and hasattr(kind, "__copy__") and isfunction(kind.items)
-
-
-def _copy_containers(value: Any, declared: bool, done: dict[int, tuple[Any, Any]]) -> Any:
-    if type(value) in _PLAIN:
-        return value
-    if declared and type(value) in classes.BY_TYPE:
-        return duplicate(value, "", lambda instance: instance, ordered=False)
-    if declared and type(value) is tuple:
-        return tuple([_copy_containers(item, declared, done) for item in value])
-    if not isinstance(value, (dict, list, set, deque, bytearray)):
-        return value
-    if id(value) in done:
-        return done[id(value)][1]
-    # Another thread may change the value, so it is copied in one step, and not used after that.
-    is_ordered = type(value) is OrderedDict and not vars(value)
-    result: Any = value.copy() if is_ordered else copy.copy(value)
-    # But the constructor or ``append`` of a subclass may have dropped or moved items.
-    source: Any = result if type(value) in (dict, list, *_COLLECTIONS) else value
-    if declared:  # It may contain itself. Cluster version 2 copies as release 0.2.0 does.
-        done[id(value)] = value, result
-    if declared and result is not value and _hides_items(result):
-        for key, item in list(dict.items(result)):
-            dict.__setitem__(result, key, _copy_containers(item, declared, done))
-    elif isinstance(value, dict):
-        for key, item in list(source.items()):
-            result[key] = _copy_containers(item, declared, done)
-    elif isinstance(value, list):
-        result[:] = [_copy_containers(item, declared, done) for item in source]
-    elif declared and isinstance(value, deque):
-        items = [_copy_containers(item, declared, done) for item in list(source)]
-        result.clear()
-        result.extend(items)
-    return result
