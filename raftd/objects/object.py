@@ -104,8 +104,8 @@ class Replicated(StateMachineMethods):
             if type(binding) is Place and not vars(binding.state):
                 object.__setattr__(self, name, value)  # ``copy`` or ``pickle`` is filling a slot.
                 return
-            is_same = isinstance(value, Stateful) and dict_of(self).get(name) is value
-            if is_same and in_call(self) is None:
+            is_same = isinstance(value, Stateful) and _holds(self, name, value)
+            if is_same and in_call(behind_proxy(self)) is None:
                 return  # As in ``shop.tags |= {"new"}``, which has made its call by now.
             if access.intercept(self, name, value):
                 return
@@ -131,6 +131,17 @@ class Replicated(StateMachineMethods):
             elif not access.intercept(self, name):
                 with _check_writable(self, name):
                     object.__delattr__(self, name)
+
+
+def _holds(owner: Stateful, name: str, nested: Stateful) -> bool:
+    """Return whether an attribute is this object; also in a slot, or if a proxy has fetched it."""
+    place = owner._raftd
+    return dict_of(owner).get(name) is nested or (
+        isinstance(place, Place)
+        and not place.state.link.local
+        and nested._raftd == (place.state, join(place.path, name))
+        and (place.state.link.remote or name in layout(type(owner)).slots)
+    )
 
 
 def _guard(kind: type) -> None:

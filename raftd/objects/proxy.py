@@ -9,6 +9,7 @@ from functools import lru_cache, partial
 from threading import get_ident
 from types import CodeType
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from raftd.objects.format.calls import ObjectCall, join
 from raftd.objects.format.codec import is_storable
@@ -47,6 +48,7 @@ class RemoteRoute(ObjectRoute):
     Attributes:
         assigned: The names of the attributes that the methods of the objects assign or delete.
         stored: The paths of private and other attributes that the node was seen to have.
+        made: The proxies in use of the collections that calls have made, by path and marker.
     """
 
     remote = True
@@ -54,6 +56,7 @@ class RemoteRoute(ObjectRoute):
     def __init__(self) -> None:
         self.assigned: set[str] = set()
         self.stored: set[str] = set()
+        self.made = WeakValueDictionary[tuple[str, str], Stateful]()
 
     @property
     @abstractmethod
@@ -220,6 +223,8 @@ def _value(state: State, kind: type[Stateful], path: str, marker: str, value: An
         if child is None or child._raftd_marker != marker.encode():
             child = object.__new__(_proxy_class(BUILT_IN[marker.encode()]))
             vars(child)["_raftd"] = Place(state, path)
+            assert isinstance(state.link, RemoteRoute)
+            return state.link.made.setdefault((path, marker), child)
         return child
     declared = layout(kind).item_tables.get(path.rpartition(".")[2])
     if declared is not None and declared.accepts(value):
