@@ -308,6 +308,8 @@ class Versions:
                 lacks_by_features[features] = lacks(command, features)
             if lacks_by_features[features]:
                 found[node_id] = lacks_by_features[features]
+        if found and (own := getattr(hosted.machine, "_raftd_unreadable", lambda _: "")(command)):
+            return {self._node.id: own}  # It cannot tell whether the others could read the command.
         return found
 
     def _install_check(self) -> None:

@@ -128,3 +128,15 @@ def test_a_preview_and_then_health_name_what_a_new_learner_lacks(start, short_di
         if not objects:
             voter.client.member_add_learner(2, address)
             wait_for("health", lambda: lacks in "".join(missing_code(voter)))
+
+
+def test_a_hook_that_fails_is_blamed_on_the_node_that_has_run_it(start):
+    raftd.storable(complex, encode=str, decode=complex)
+    cluster = start(raftd.ReplicatedSet, 3)
+    cluster[1].add(1j)
+    cluster.sync()
+    command = ObjectCall(raftd.ReplicatedSet.add._raftd_spec, "", [2j], {}).command()
+    check = cluster[2]._raftd.state.link.access.running().versions.check
+    error = check("", command.replace(b"2j", b"two"))
+    assert error.details["members"] == "2"
+    assert error.message.startswith("the code of node 2 lacks a decode= of complex")

@@ -119,6 +119,14 @@ class Abilities:
             return self._lacks_for_initial(features)
         return unreadable
 
+    def unreadable(self, data: bytes) -> str:
+        """Return the hook or hash of this member that fails on a command; empty if none does."""
+        try:
+            self._parse(data)
+        except (ValueError, RecursionError) as error:
+            return str(error) if isinstance(error, Unreadable) else ""
+        return ""
+
     def _may_use_unstored(self, calls: list[Command]) -> bool:
         """Return whether a call may reach a value that each member has from its ``__init__``."""
         state = self._state

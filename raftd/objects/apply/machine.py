@@ -208,6 +208,9 @@ class ObjectMachine(StateMachine):
     def _raftd_shortfall(self, members: list[frozenset[str]], features: frozenset[str]) -> str:
         return self._abilities.shortfall(members, features)
 
+    def _raftd_unreadable(self, command: bytes) -> str:
+        return self._abilities.unreadable(command)
+
     def _raftd_blocks_caller(self, command: bytes) -> bool:
         return self._abilities.blocks_caller(command)
 
