@@ -25,6 +25,7 @@ from raftd.objects.state.base import (
     is_read_by_its_node,
     layout,
 )
+from raftwire.errors import AdminError
 
 
 @built_in
@@ -136,12 +137,15 @@ class Replicated(StateMachineMethods):
 def _holds(owner: Stateful, name: str, nested: Stateful) -> bool:
     """Return whether an attribute is this object; also in a slot, or if a proxy has fetched it."""
     place = owner._raftd
-    return dict_of(owner).get(name) is nested or (
-        isinstance(place, Place)
-        and not place.state.link.local
-        and nested._raftd == (place.state, join(place.path, name))
-        and (place.state.link.remote or name in layout(type(owner)).slots)
-    )
+    if not (isinstance(place, Place) and place.state.link.remote):
+        return attributes_of(owner).get(name) is nested
+    if dict_of(owner).get(name) is nested:
+        return True
+    was_there = nested._raftd == (place.state, join(place.path, name))
+    try:
+        return was_there and getattr(owner, name, None) is nested
+    except AdminError:  # It would report the call of ``|=`` as not applied.
+        return True
 
 
 def _guard(kind: type) -> None:
