@@ -7,6 +7,7 @@ What serves the process is shared instead, and its changes are its own: callback
 files and connections.
 """
 
+import copy
 import dataclasses
 import enum
 import logging
@@ -37,14 +38,13 @@ from raftd.objects.format.namespaces import defined_in, members_of
 from raftd.objects.format.placeholders import Unknown, meaning
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
-from raftd.objects.state import subclasses
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
 from raftd.objects.state.state import State
 
 Own = Callable[[Stateful], Stateful | None]
 """Returns the stand-in for an object of the state in question; None for any other."""
 
-PLAIN: Final = frozenset({str, int, bool, bytes, type(None)})
+_PLAIN: Final = frozenset({str, int, bool, bytes, type(None)})
 _IMMUTABLE: Final = frozenset({float, complex, range, re.Pattern, *standard_types.BY_TYPE})
 _SETS: Final[dict[type, Any]] = {
     set: OrderedSet,
@@ -52,7 +52,7 @@ _SETS: Final[dict[type, Any]] = {
     OrderedSet: OrderedSet,
     OrderedFrozenSet: OrderedFrozenSet,
 }
-COLLECTIONS: Final = (defaultdict, OrderedDict, Counter, deque)
+_COLLECTIONS: Final = (defaultdict, OrderedDict, Counter, deque)
 SHARED_PACKAGES: Final = frozenset(
     "_asyncio _contextvars _queue _thread _weakrefset asyncio concurrent logging multiprocessing"  # noqa: SIM905
     " queue selectors socket ssl threading weakref zoneinfo"
@@ -129,7 +129,7 @@ def class_values(kind: type) -> tuple[str, ...]:
             or name.rpartition("__")[2].isupper()
             or name in layout(kind).local
             or hasattr(held, "__get__")
-            or held in {*PLAIN, *_IMMUTABLE, tuple, frozenset, object}
+            or held in {*_PLAIN, *_IMMUTABLE, tuple, frozenset, object}
         ):
             continue
         if isinstance(value, Stateful) or not _is_shared(held):
@@ -197,7 +197,7 @@ def is_data(kind: Any) -> bool:
         return True
     if _is_shared(kind) or issubclass(kind, (Stateful, Iterator)):
         return False
-    return not (kind in PLAIN or kind in _IMMUTABLE or kind is object)
+    return not (kind in _PLAIN or kind in _IMMUTABLE or kind is object)
 
 
 def is_watched(kind: Any) -> bool:
@@ -231,7 +231,7 @@ def reachable(first: Any, following: Callable[[Any], Iterable[Any]]) -> dict[int
         value = waiting.pop()
         # A class without a hash cannot be looked up, and its instances are never stored.
         metaclass: Any = type(type(value))
-        if metaclass.__hash__ and type(value) not in PLAIN and id(value) not in found:
+        if metaclass.__hash__ and type(value) not in _PLAIN and id(value) not in found:
             found[id(value)] = value
             waiting += following(value)
     return found
@@ -300,14 +300,12 @@ def duplicate(
         ordered: The copy is for a replicated method, so its sets have a fixed order.
         sharing: Is called with ``where`` and each part that is not copied.
     """
-    if type(value) in PLAIN:
+    if type(value) in _PLAIN:
         return value
     return _Copier(where, own, ordered, sharing).copy(value)
 
 
 class _Copier:
-    _trial: "_Trial | None" = None
-
     def __init__(
         self, where: str, own: Own, ordered: bool, sharing: Callable[[str, Any], None] | None = None
     ) -> None:
@@ -327,18 +325,18 @@ class _Copier:
 
     def copy(self, value: Any) -> Any:
         kind: Any = type(value)
-        if kind in PLAIN or kind in _IMMUTABLE:
+        if kind in _PLAIN or kind in _IMMUTABLE:
             return value
         if id(value) in self._done:
             return self._done[id(value)][1]
         if kind is list:
             result = self._note(value, [])
-            result += [item if type(item) in PLAIN else self.copy(item) for item in value.copy()]
+            result += [item if type(item) in _PLAIN else self.copy(item) for item in value.copy()]
             return result
         if kind is dict:
             result = self._note(value, {})
             for key, item in value.copy().items():
-                result[self._key(key)] = item if type(item) in PLAIN else self.copy(item)
+                result[self._key(key)] = item if type(item) in _PLAIN else self.copy(item)
             return result
         if kind is tuple:
             return tuple([self.copy(item) for item in value])
@@ -407,21 +405,6 @@ class _Copier:
         return method._raftd_rebound(stand_in)
 
     def _object(self, value: Any) -> Any:
-        is_exact = applying.features.follows_references or not applying.features.in_entry
-        kind: Any = type(value)
-        if not (is_exact and subclasses.base_of(kind)):
-            return self._reduced(value)
-        if self._stays_shared(value):
-            return self._note(value, self._shared(value))
-        return subclasses.rebuild(
-            value, self._done, key=self._key, item=self.copy, attribute=self.copy
-        )
-
-    def _stays_shared(self, container: Any) -> bool:
-        self._trial = self._trial or _Trial(self._where, self._own, self._ordered)
-        return self._trial.copy(container) is container
-
-    def _reduced(self, value: Any) -> Any:
         parts = parts_of(value)
         if parts is None or type(value) is object:
             return self._shared(value)
@@ -439,12 +422,6 @@ class _Copier:
         except Exception:
             return self._note(value, self._shared(value))  # What cannot be copied is not mere data.
         return result
-
-
-class _Trial(_Copier):
-    """Copies as release 0.3.0 does. Programs rely on sharing the containers at which that fails."""
-
-    _object = _Copier._reduced
 
 
 def _set_state(instance: Any, state: Any) -> None:
@@ -502,7 +479,7 @@ class Fingerprint:
 
     def _of(self, value: Any) -> Any:
         kind: Any = type(value)
-        if kind in PLAIN or kind in _IMMUTABLE or issubclass(kind, enum.Enum):
+        if kind in _PLAIN or kind in _IMMUTABLE or issubclass(kind, enum.Enum):
             self._has_data = self._has_data or value is not None
             return value if kind is str else (kind, repr(value) if kind in _IMMUTABLE else value)
         if kind is tuple:
@@ -592,7 +569,7 @@ class _Saver(_Copier):
         self._earlier, self._undone = earlier, undone
 
     def copy(self, value: Any) -> Any:
-        if type(value) in PLAIN:
+        if type(value) in _PLAIN:
             return value
         if found := self._earlier.get(id(value)) or self._done.get(id(value)):
             return found[1]
@@ -606,14 +583,11 @@ class _Saver(_Copier):
     def _method(self, method: Any) -> Any:
         return method
 
-    def _stays_shared(self, container: Any) -> bool:
-        return False
-
     def _object(self, value: Any) -> Any:
         outer = self._is_in_declared
         if not (outer or is_watched(type(value))):
             return value
-        is_container = type(value) in COLLECTIONS
+        is_container = type(value) in _COLLECTIONS
         self.has_objects |= not is_container
         self._is_in_declared = outer or type(value) in classes.BY_TYPE  # Hooks may store any part.
         try:
@@ -635,3 +609,42 @@ def save(
     result = saver.copy(value)
     copies.update(saver._done)
     return result, saver.has_objects
+
+
+def copy_containers(value: Any, *, declared: bool = False) -> Any:
+    """Return a copy that shares no built-in container with ``value``.
+
+    Args:
+        declared: Copy tuples and declared classes too. Other objects are always shared.
+    """
+    return _copy_containers(value, declared, {})
+
+
+def _copy_containers(value: Any, declared: bool, done: dict[int, tuple[Any, Any]]) -> Any:
+    if type(value) in _PLAIN:
+        return value
+    if declared and type(value) in classes.BY_TYPE:
+        return duplicate(value, "", lambda instance: instance, ordered=False)
+    if declared and type(value) is tuple:
+        return tuple([_copy_containers(item, declared, done) for item in value])
+    if not isinstance(value, (dict, list, set, deque, bytearray)):
+        return value
+    if id(value) in done:
+        return done[id(value)][1]
+    # Another thread may change the value, so it is copied in one step, and not used after that.
+    is_ordered = type(value) is OrderedDict and not vars(value)
+    result: Any = value.copy() if is_ordered else copy.copy(value)
+    # But the constructor or ``append`` of a subclass may have dropped or moved items.
+    source: Any = result if type(value) in (dict, list, *_COLLECTIONS) else value
+    if declared:  # It may contain itself. Cluster version 2 copies as release 0.2.0 does.
+        done[id(value)] = value, result
+    if isinstance(value, dict):
+        for key, item in list(source.items()):
+            result[key] = _copy_containers(item, declared, done)
+    elif isinstance(value, list):
+        result[:] = [_copy_containers(item, declared, done) for item in source]
+    elif declared and isinstance(value, deque):
+        items = [_copy_containers(item, declared, done) for item in list(source)]
+        result.clear()
+        result.extend(items)
+    return result
