@@ -3,6 +3,7 @@
 import enum
 import gc
 import random
+import subprocess
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from concurrent.futures import ThreadPoolExecutor
@@ -316,3 +317,39 @@ def test_a_class_counts_as_prepared_only_with_all_its_wrappers(member):
     with _switching(look):
         assert node.restarted().root["a"].size == 1
     assert seen == {("defaults", True), ("fields", True)}
+
+
+FORK_DURING_FIRST_USE = """
+import dataclasses, os, signal, threading
+from raftd.objects.format.carried import Carried, carry
+
+entered, forking = threading.Event(), threading.Event()
+
+class Slow(type):
+    def __setattr__(cls, name, value):
+        if threading.current_thread() is not threading.main_thread():
+            entered.set()
+            forking.wait()
+        super().__setattr__(name, value)
+
+@dataclasses.dataclass
+class Job(metaclass=Slow):
+    name: str
+
+def use():
+    carry(Job("a"), Carried({"retries": 1}, {}))
+
+threading.Thread(target=use).start()
+entered.wait()
+os.register_at_fork(before=forking.set)
+if not os.fork():
+    signal.alarm(20)
+    use()
+    os._exit(0)
+print(os.wait()[1])
+"""
+
+
+def test_a_child_can_use_a_class_that_a_thread_was_preparing_at_the_fork():
+    command = [sys.executable, "-W", "ignore", "-c", FORK_DURING_FIRST_USE]
+    assert subprocess.check_output(command, timeout=60) == b"0\n"

@@ -12,6 +12,7 @@ import dataclasses
 import functools
 import inspect
 import operator
+import os
 import sys
 import threading
 from collections.abc import Callable
@@ -75,6 +76,10 @@ def _references(entry: tuple[Any, Carried]) -> int:
 
 _table: Final = _Table()
 _preparing: Final = threading.RLock()
+# A client in a forked child must find neither this lock taken nor a class half prepared.
+os.register_at_fork(
+    before=_preparing.acquire, after_in_parent=_preparing.release, after_in_child=_preparing.release
+)
 
 
 def carried_by(value: Any) -> Carried:
