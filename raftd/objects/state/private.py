@@ -38,6 +38,7 @@ from raftd.objects.format.namespaces import defined_in, members_of
 from raftd.objects.format.placeholders import Unknown, meaning
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
+from raftd.objects.state import subclasses
 from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
 from raftd.objects.state.state import State
 
@@ -590,8 +591,13 @@ class _Saver(_Copier):
         is_container = type(value) in _COLLECTIONS
         self.has_objects |= not is_container
         self._is_in_declared = outer or type(value) in classes.BY_TYPE  # Hooks may store any part.
+        kind: Any = type(value)
         try:
-            return super()._object(value)
+            if (base := subclasses.base_of(kind)) is None:
+                return super()._object(value)
+            result = self._note(value, base.__new__(kind))
+            subclasses.fill(result, value, self.copy)
+            return result
         finally:
             self._is_in_declared = outer
 
