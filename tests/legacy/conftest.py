@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.archives import extract
 from tests.releases import FIRST
 
 
@@ -21,5 +22,5 @@ def old_source(tmp_path_factory):
         pytest.skip("git does not have release 0.1a here (git fetch --unshallow)")
     folder = tmp_path_factory.mktemp(FIRST)
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(folder, filter="data")
+        extract(files, folder)
     return folder

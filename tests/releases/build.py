@@ -10,6 +10,7 @@ import tarfile
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.harness.archives import extract
 from tests.releases import ROOT
 
 BUILDS = Path(os.environ.get("RELEASE_BUILDS", ROOT / ".venv" / "releases"))
@@ -57,7 +58,7 @@ def _install(release):
             "a clone with the whole history is needed (git fetch --unshallow)"
         )
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(release.source, filter="data")
+        extract(files, release.source)
     lock = (release.source / "requirements.lock").read_text()
     constraints = release.source / "constraints.txt"
     constraints.write_text("\n".join(re.findall(r"(?m)^(\w.*?==.*?) *\\$", lock)))

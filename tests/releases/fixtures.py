@@ -4,6 +4,7 @@ import json
 import os
 import tarfile
 
+from tests.harness.archives import extract
 from tests.harness.processes import Cluster, environment
 from tests.releases import RECORDED
 from tests.releases.programs.contents import contents
@@ -20,7 +21,7 @@ def unpack(release, case, folder):
     """Unpack ``folder/ID``, and ``folder/backup`` if the case has one; return its report."""
     data = RECORDED / release / "data"
     with tarfile.open(data / f"{case}.tar.xz") as files:
-        files.extractall(folder, filter="fully_trusted")  # The modes are part of the data.
+        extract(files, folder)
     return json.loads((data / f"{case}.json").read_text())
 
 
