@@ -27,3 +27,25 @@ def test_a_subclass_keeps_its_items_and_their_order(member, base, method):
     value = holder._value = type("Own", (base,), {method: METHODS[method]})()
     (value.update if isinstance(value, dict) else value.extend)({"b": 1, "a": 2})
     assert list(holder.get()) == ["b", "a"]
+
+
+def _refuse(*_):
+    raise TypeError("this container is read-only")
+
+
+@pytest.mark.parametrize("method", ["clear", "extend", "update", "insert", "pop", "__delitem__"])
+@pytest.mark.parametrize("base", [list, deque, dict, defaultdict, OrderedDict])
+def test_a_result_is_not_emptied_and_filled_by_its_own_methods(member, base, method):
+    holder = member(Holder, 4).root
+    value = holder._value = type("Own", (base,), {method: _refuse})()
+    (base.update if isinstance(value, dict) else base.extend)(value, {0: []})
+    value[0] = []
+    holder.get()[0].append(1)
+    assert holder.get()[0] == []
+
+
+@pytest.mark.parametrize("base", BASES)
+def test_a_deque_is_returned_with_items_that_cannot_be_copied(member, base):
+    holder = member(Holder, 4).root
+    holder._value = deque([type("Own", (base,), {"__copy__": _refuse})()])
+    assert holder.get() == deque([base()])

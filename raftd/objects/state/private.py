@@ -650,7 +650,9 @@ def _copy_containers(value: Any, declared: bool, done: dict[int, tuple[Any, Any]
     elif isinstance(value, list):
         result[:] = [_copy_containers(item, declared, done) for item in source]
     elif declared and isinstance(value, deque):
-        items = [_copy_containers(item, declared, done) for item in list(source)]
-        result.clear()
-        result.extend(items)
+        # Release 0.3.0 returns a deque with any items, and runs no further method of a subclass.
+        with suppress(Exception):
+            items = [_copy_containers(item, declared, done) for item in [*deque.__iter__(source)]]
+            deque.clear(result)
+            deque.extend(result, items)
     return result
