@@ -353,3 +353,17 @@ print(os.wait()[1])
 def test_a_child_can_use_a_class_that_a_thread_was_preparing_at_the_fork():
     command = [sys.executable, "-W", "ignore", "-c", FORK_DURING_FIRST_USE]
     assert subprocess.check_output(command, timeout=60) == b"0\n"
+
+
+FORK_IN_C = """
+import ctypes, os, raftd.objects
+if not ctypes.pythonapi.fork():
+    ctypes.pythonapi.PyOS_AfterFork_Child()
+    os._exit(0)
+print(os.wait()[1])
+"""
+
+
+def test_a_host_may_run_only_the_fork_hooks_of_the_child():
+    command = [sys.executable, "-W", "ignore", "-c", FORK_IN_C]
+    assert subprocess.check_output(command, stderr=subprocess.STDOUT, timeout=60) == b"0\n"

@@ -16,6 +16,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.format import classes
@@ -76,9 +77,16 @@ def _references(entry: tuple[Any, Carried]) -> int:
 
 _table: Final = _Table()
 _preparing: Final = threading.RLock()
+
+
+def _after_fork() -> None:
+    with suppress(RuntimeError):  # A host that forks in C may run only the hooks of the child.
+        _preparing.release()
+
+
 # A client in a forked child must find neither this lock taken nor a class half prepared.
 os.register_at_fork(
-    before=_preparing.acquire, after_in_parent=_preparing.release, after_in_child=_preparing.release
+    before=_preparing.acquire, after_in_parent=_preparing.release, after_in_child=_after_fork
 )
 
 
