@@ -171,8 +171,9 @@ def test_the_command_has_key_token_and_the_signals_of_its_caller(cluster):
     key, token, _, _, _, ignored, *descriptors = ran.stdout.split()
     assert key.startswith("env/")
     assert int(token) > 1
-    # A shell ignores SIGQUIT for a command in the background, and so for these tests.
-    inherited = 1 << signal.SIGQUIT - 1 if signal.getsignal(signal.SIGQUIT) is signal.SIG_IGN else 0
+    # These tests may have inherited some: a shell ignores SIGQUIT for a command in the background.
+    numbers = set(range(1, 17)) - {signal.SIGPIPE}  # Python ignores it, but not for its children.
+    inherited = sum(1 << each - 1 for each in numbers if signal.getsignal(each) is signal.SIG_IGN)
     assert int(ignored, 16) & 0xFFFF == 1 << signal.SIGHUP - 1 | inherited
     assert descriptors == ["0", "1", "2"]
 
