@@ -49,7 +49,8 @@ def pack(folder, archive):
             data = (folder / info.name).read_bytes()
             found = [word for word in private if word.encode() in data]
             assert not found, f"{folder.name}/{info.name} contains {found}"
-        return info.replace(mtime=0, uid=0, gid=0, uname="", gname="", deep=False)
+        info.mtime, info.uid, info.gid, info.uname, info.gname = 0, 0, 0, "", ""
+        return info
 
     with tarfile.open(archive, "w:xz", format=tarfile.GNU_FORMAT) as files:
         files.add(folder, ".", filter=cleaned)
