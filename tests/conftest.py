@@ -108,6 +108,12 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+def pytest_sessionfinish() -> None:
+    """Collect the garbage once, for its warnings; pytest and Python would repeat it for 9 s."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(scope="session")
 def rewrite(request: pytest.FixtureRequest) -> bool:
     """Return whether to rewrite the expected output of datadriven tests."""

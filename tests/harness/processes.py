@@ -52,11 +52,14 @@ def slow_steps(node: Node, ask: Callable[[], object]) -> int:
 
 def wait_for(what: str, holds: Callable[[], Any], deadline: float = DEADLINE) -> Any:
     """Return the first true result of ``holds()``; fail after ``deadline`` seconds."""
-    end = time.monotonic() + deadline
+    began = asked = time.monotonic()
     while not (found := holds()):
-        if time.monotonic() > end:
+        now = time.monotonic()
+        if now - began > deadline:
             raise AssertionError(f"waited {deadline:g} s for {what}")
-        time.sleep(0.02)
+        # Asking three nodes every 20 ms takes a third of a core, so a long wait asks less often.
+        time.sleep(max(0.02, min(10 * (now - asked), (now - began) / 2, 0.15)))
+        asked = time.monotonic()
     return found
 
 
