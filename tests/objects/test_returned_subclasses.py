@@ -1,6 +1,7 @@
 """A read returns all items of a container, also of one that ``copy.copy`` does not reproduce."""
 
 from collections import Counter, OrderedDict, defaultdict, deque
+from dataclasses import dataclass
 
 import pytest
 
@@ -49,3 +50,39 @@ def test_a_deque_is_returned_with_items_that_cannot_be_copied(member, base):
     holder = member(Holder, 4).root
     holder._value = deque([type("Own", (base,), {"__copy__": _refuse})()])
     assert holder.get() == deque([base()])
+
+
+@raftd.storable
+@dataclass
+class Envelope:
+    content: object
+
+
+def _doubling(self, key, item):
+    super(type(self), self).__setitem__(key, 2 * item)
+
+
+PLACES = {
+    "item": lambda value: value,
+    "list": lambda value: [value],
+    "tuple": lambda value: (value,),
+    "dict": lambda value: {"a": value},
+    "deque": lambda value: deque([value]),
+    "declared": Envelope,
+}
+
+
+@pytest.mark.sample(20)
+@pytest.mark.parametrize("setter", [_doubling, _refuse])
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("base", BASES)
+def test_a_subclass_in_a_deque_is_intact_and_its_neighbours_are_copies(member, base, place, setter):
+    holder, wrap = member(Holder, 4).root, PLACES[place]
+    value = type("Own", (base,), {})()
+    (value.update if isinstance(value, dict) else value.extend)({1: 1})
+    type(value).__setitem__ = setter
+    holder._value = deque([[], Envelope([]), wrap(value)])
+    result = holder.get()
+    result[0].append(1)
+    result[1].content.append(1)
+    assert holder.get() == deque([[], Envelope([]), wrap(value)])

@@ -54,6 +54,7 @@ _SETS: Final[dict[type, Any]] = {
     OrderedFrozenSet: OrderedFrozenSet,
 }
 _COLLECTIONS: Final = (defaultdict, OrderedDict, Counter, deque)
+_CONTAINERS: Final = (dict, list, set, bytearray, *_COLLECTIONS)
 SHARED_PACKAGES: Final = frozenset(
     "_asyncio _contextvars _queue _thread _weakrefset asyncio concurrent logging multiprocessing"  # noqa: SIM905
     " queue selectors socket ssl threading weakref zoneinfo"
@@ -623,16 +624,27 @@ def copy_containers(value: Any, *, declared: bool = False) -> Any:
     Args:
         declared: Copy tuples and declared classes too. Other objects are always shared.
     """
-    return _copy_containers(value, declared, {})
+    return _copy_containers(value, declared, {}, False)
 
 
-def _copy_containers(value: Any, declared: bool, done: dict[int, tuple[Any, Any]]) -> Any:
-    if type(value) in _PLAIN:
+def _needs_subclass(value: Any) -> bool:
+    """Return whether a copy would run the methods of a container's undeclared subclass."""
+    parts = reachable(value, inner_values).values() if type(value) in classes.BY_TYPE else [value]
+    # A stand-in has the ``__class__`` of its container.
+    kinds = (part.__class__ for part in parts if issubclass(type(part), _CONTAINERS))
+    return any(kind not in _CONTAINERS and kind not in classes.BY_TYPE for kind in kinds)
+
+
+def _copy_containers(
+    value: Any, declared: bool, done: dict[int, tuple[Any, Any]], in_deque: bool
+) -> Any:
+    # Such a copy may be wrong, and release 0.3.0 makes none inside a deque.
+    if type(value) in _PLAIN or (in_deque and _needs_subclass(value)):
         return value
     if declared and type(value) in classes.BY_TYPE:
         return duplicate(value, "", lambda instance: instance, ordered=False)
     if declared and type(value) is tuple:
-        return tuple([_copy_containers(item, declared, done) for item in value])
+        return tuple([_copy_containers(item, declared, done, in_deque) for item in value])
     if not isinstance(value, (dict, list, set, deque, bytearray)):
         return value
     if id(value) in done:
@@ -646,13 +658,14 @@ def _copy_containers(value: Any, declared: bool, done: dict[int, tuple[Any, Any]
         done[id(value)] = value, result
     if isinstance(value, dict):
         for key, item in list(source.items()):
-            result[key] = _copy_containers(item, declared, done)
+            result[key] = _copy_containers(item, declared, done, in_deque)
     elif isinstance(value, list):
-        result[:] = [_copy_containers(item, declared, done) for item in source]
+        result[:] = [_copy_containers(item, declared, done, in_deque) for item in source]
     elif declared and isinstance(value, deque):
         # Release 0.3.0 returns a deque with any items, and runs no further method of a subclass.
         with suppress(Exception):
-            items = [_copy_containers(item, declared, done) for item in [*deque.__iter__(source)]]
+            items = list(deque.__iter__(source))
+            items = [_copy_containers(item, declared, done, True) for item in items]
             deque.clear(result)
             deque.extend(result, items)
     return result
