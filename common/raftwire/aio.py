@@ -209,6 +209,8 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             endpoint = self._route.pick(scope, attempts.failures if attempts else None)
             pool = self._pool()
             link = pool.link(endpoint, now)
+            if call.writes and link.has_ended():
+                link = pool.link(endpoint, now)
             channel = link.channel
             link.users += 1
             try:

@@ -20,6 +20,7 @@ from raftwire._transport._socket import (
     connect,
     connect_limit,
     numeric_addresses,
+    raise_if_interrupt,
     resolve,
     tcp_socket,
 )
@@ -111,6 +112,7 @@ class AsyncConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = inf
         self._flush_due = False
+        self._is_checked = False  # By `has_ended`, since the last flush.
         # When the connection setup last made progress; 0: it has not begun.
         self._progress_at = 0.0
         self._dialing = self.loop.create_task(self._dial(unproven), name="raftwire connect")
@@ -230,7 +232,7 @@ class AsyncConnection(asyncio.Protocol):
             self._flush_due = True  # Last, or after an interrupt nothing would be written again.
 
     def flush(self) -> None:
-        self._flush_due = False
+        self._flush_due = self._is_checked = False
         transport = self._transport
         if transport and not transport.is_closing() and (data := self.channel.outgoing()):
             transport.write(data)
@@ -345,10 +347,33 @@ class AsyncConnection(asyncio.Protocol):
             # After a write has failed the transport reads no more, but responses may have arrived.
             self._draining = True
             with suppress(OSError):
-                descriptor = self._transport.get_extra_info("socket").fileno()
-                while not self.channel.closed and (data := read(descriptor, RECEIVE_BYTES)):
-                    self.data_received(data)
+                self._read_to_end(self._transport)
         self.close()
+
+    def has_ended(self) -> bool:
+        """Return whether the node has closed the connection, even if the loop has not noticed yet.
+
+        A write that is sent into it would have an unknown outcome. Requests that are flushed
+        together share one check.
+        """
+        if self._is_checked or self._transport is None:
+            return False
+        try:
+            if not self._transport.is_closing():
+                self._read_to_end(self._transport)
+        except BlockingIOError:
+            self._is_checked = True
+            return False
+        except OSError as error:
+            raise_if_interrupt(error)
+        self.retire()
+        return True
+
+    def _read_to_end(self, transport: asyncio.Transport) -> None:
+        """Take the responses that have arrived; raise BlockingIOError if more may follow."""
+        descriptor = transport.get_extra_info("socket").fileno()
+        while not self.channel.closed and (data := read(descriptor, RECEIVE_BYTES)):
+            self.data_received(data)
 
     def release(self) -> None:
         """Note that a request no longer uses the link."""
