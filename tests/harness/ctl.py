@@ -6,15 +6,19 @@ import contextlib
 import io
 import json
 import os
+import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
 from raftctl.cli import run
-from tests.harness import answers
+from tests.harness import answers, forking
 from tests.harness.processes import Node, environment
+
+_FORKING = SimpleNamespace(Popen=forking.ForkedTool, PIPE=subprocess.PIPE)
 
 
 @dataclass
@@ -36,8 +40,11 @@ class Ran:
         return self.json["data"]
 
 
-def run_ctl(*args: str, stdin: bytes = b"") -> Ran:
-    """Run raftctl with a clean environment; its JSON must match the schema of its command."""
+def run_ctl(*args: str, stdin: bytes = b"", forks: bool = True) -> Ran:
+    """Run raftctl with a clean environment; its JSON must match the schema of its command.
+
+    Without ``forks`` the offline tool gets a new interpreter, which has imported nothing yet.
+    """
     out = io.TextIOWrapper(io.BytesIO(), "utf-8")
     err = io.TextIOWrapper(io.BytesIO(), "utf-8", "backslashreplace")
     before = sys.stdin
@@ -45,6 +52,7 @@ def run_ctl(*args: str, stdin: bytes = b"") -> Ran:
     try:
         with (
             patch.dict(os.environ, environment(), clear=True),
+            patch("raftctl.launch.subprocess", _FORKING if forks else subprocess),
             contextlib.redirect_stdout(out),
             contextlib.redirect_stderr(err),
         ):

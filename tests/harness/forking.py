@@ -1,4 +1,4 @@
-"""Starts raftd quickly: a process that has imported raftd forks for each daemon.
+"""Starts raftd and its offline tool quickly: a process that has imported them forks for each start.
 
 Most of the time of a start is spent on imports, and the tests start more than a thousand daemons.
 For each daemon one more process waits for its end and reports the exit status.
@@ -6,6 +6,7 @@ For each daemon one more process waits for its end and reports the exit status.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import gc
 import importlib
@@ -22,6 +23,7 @@ from pathlib import Path
 
 from raftd import failpoints
 
+_TOOL = "raftd.offline.__main__"
 _NUMBER = 8
 """Bytes of a process id, and of an exit status."""
 _REQUEST_BYTES_MAX = 1 << 18
@@ -69,16 +71,40 @@ class Forked:
         return self.returncode
 
 
+class ForkedTool(Forked):
+    """The offline tool, with the pipes that `raftctl.launch` asks of `subprocess.Popen`."""
+
+    def __init__(self, command: Sequence[str], *, encoding: str, **_: object) -> None:
+        (its_input, stdin), (stdout, its_output) = os.pipe(), os.pipe()
+        streams = [its_input, its_output, 2]
+        super().__init__(_fork(command[command.index(_TOOL) :], Path.cwd(), os.environ, streams))
+        os.close(its_input)
+        os.close(its_output)
+        self.stdin = os.fdopen(stdin, "w", encoding=encoding)
+        self.stdout = os.fdopen(stdout, encoding=encoding)
+
+    def terminate(self) -> None:
+        """Send it SIGTERM."""
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(self.pid, signal.SIGTERM)
+
+
 def start(arguments: Sequence[str], cwd: Path, env: Mapping[str, str], log: int) -> Forked:
     """Start ``raftd ARGUMENTS`` and write its output to the descriptor ``log``."""
+    with Path(os.devnull).open("rb") as nothing:
+        return Forked(_fork(["raftd", *arguments], cwd, env, [nothing.fileno(), log, log]))
+
+
+def _fork(argv: Sequence[str], cwd: Path, env: Mapping[str, str], streams: list[int]) -> int:
+    """Start a program; return the pipe that reports its process id and exit status."""
     reports, report = os.pipe()
-    request = json.dumps([arguments, str(cwd), dict(env)]).encode()
+    request = json.dumps([argv, str(cwd), dict(env)]).encode()
     with _starting:
         if not _forkers:
             _forkers.append(_forker(env))
-        socket.send_fds(_forkers[0], [request], [log, report])
+        socket.send_fds(_forkers[0], [request], [*streams, report])
     os.close(report)
-    return Forked(reports)
+    return reports
 
 
 _starting = threading.Lock()
@@ -106,24 +132,25 @@ def _serve() -> None:
     from raftd.cli import main
     from raftd.state_machine import kv  # noqa: F401
 
+    tool = importlib.import_module(_TOOL)
     gc.freeze()  # Or the first collection of each daemon would copy all pages.
     libc = ctypes.CDLL(None)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # Its children report to the tests.
     requests = socket.socket(fileno=0)
     while True:
-        request, descriptors, *_ = socket.recv_fds(requests, _REQUEST_BYTES_MAX, 2)
+        request, descriptors, *_ = socket.recv_fds(requests, _REQUEST_BYTES_MAX, 4)
         if not request:
             return
-        log, report = descriptors
+        *streams, report = descriptors
         if os.fork() == 0:
             libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             daemon_id = os.fork()
             if daemon_id == 0:
                 libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-                arguments, cwd, env = json.loads(request)
-                _become(arguments, cwd, env, log)
-                main()
+                argv, cwd, env = json.loads(request)
+                _become(argv, cwd, env, streams)
+                sys.exit(tool.main(argv[1:]) if argv[0] == _TOOL else main())
             os.write(report, daemon_id.to_bytes(_NUMBER, "little"))
             # Its id is not given to another process before its status is known.
             ended = os.waitid(os.P_PID, daemon_id, os.WEXITED | os.WNOWAIT)
@@ -131,22 +158,21 @@ def _serve() -> None:
             status = ended.si_status if ended.si_code == os.CLD_EXITED else -ended.si_status
             os.write(report, status.to_bytes(_NUMBER, "little", signed=True))
             os._exit(0)
-        os.close(log)
-        os.close(report)
+        for descriptor in descriptors:
+            os.close(descriptor)
 
 
-def _become(arguments: list[str], cwd: str, env: dict[str, str], log: int) -> None:
+def _become(argv: list[str], cwd: str, env: dict[str, str], streams: list[int]) -> None:
     """Set up this process as if it had been started with these arguments."""
     os.setsid()
     os.chdir(cwd)
     os.environ.clear()
     os.environ.update(env)
     importlib.reload(failpoints)  # It reads the environment when it is loaded.
-    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    os.dup2(log, 1)
-    os.dup2(log, 2)
+    for number, descriptor in enumerate(streams):
+        os.dup2(descriptor, number)
     os.closerange(3, 1024)
-    sys.argv = ["raftd", *arguments]
+    sys.argv = argv
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from raftctl.ports import free_port
+from tests.harness import ctl
 from tests.harness.processes import Cluster, environment, wait_for
 from tests.releases import PROGRAMS, RELEASES
 from tests.releases.fixtures import cases, offer_bank, read_back, recorded_cluster, unpack
@@ -36,7 +37,10 @@ def python(*arguments, **variables):
 
 
 def raftctl(*arguments, **variables):
-    return python("-m", "raftctl", "--timeout", "30s", *arguments, **variables)
+    if variables:
+        python("-m", "raftctl", "--timeout", "30s", *arguments, **variables)
+    else:
+        ctl.raftctl(*arguments)
 
 
 def check_goes_on(cluster, report):

@@ -136,13 +136,14 @@ def test_commands_of_root_keep_the_owner_of_the_data(tmp_path: Path) -> None:
         cluster.folder.chmod(0o755)
         for path in (data, *data.rglob("*")):
             os.chown(path, 65534, 65534)
-        ran = run_ctl("offline", "info", "--data-dir", str(data), "--json")
+        # Not forked: an import after the switch to the owner may fail.
+        ran = run_ctl("offline", "info", "--data-dir", str(data), "--json", forks=False)
         assert ran.data["id"] == 1
-        assert run_ctl("offline", "check", "--data-dir", str(data)).code == 0
+        assert run_ctl("offline", "check", "--data-dir", str(data), forks=False).code == 0
         assert {path.stat().st_uid for path in (data, *data.rglob("*"))} == {65534}
         peers = f"1={cluster[1].address}"
         line = ["snapshot", "restore", str(backup), "--id", "1", "--peers", peers]
-        assert run_ctl(*line, "--data-dir", str(new / "data")).code == 0
+        assert run_ctl(*line, "--data-dir", str(new / "data"), forks=False).code == 0
         assert {path.stat().st_uid for path in new.rglob("*")} == {65534}
 
 
