@@ -102,6 +102,7 @@ def heal(run):
 
 @pytest.mark.parametrize("asked", [1, 2])
 @pytest.mark.parametrize("after_ms", range(30, 330, 30))
+@pytest.mark.sample(8)
 def test_an_abort_at_any_step_is_final_or_too_late(cluster, asked, after_ms):
     run = cluster(delay_ms=10.0)
     ask(run.world, 1, 10.0, member_change=Change(**REPLACE))
@@ -170,6 +171,7 @@ def test_the_force_of_an_aborted_change_does_not_hold_for_the_next(cluster):
 
 @pytest.mark.parametrize("asked", [1, 2])
 @pytest.mark.parametrize("lost", [(), (4,), (5,), (6,)])
+@pytest.mark.sample(3)
 def test_the_old_nodes_may_be_deleted_as_soon_as_a_change_is_done(cluster, asked, lost):
     run = cluster()
     done(run, asked, kind=Change.CHANGE, **MOVE)

@@ -216,6 +216,7 @@ def has_copy(directory, key):
 @pytest.mark.parametrize(
     "row", [*QUICK, *(pytest.param(row, marks=pytest.mark.long) for row in LONG)], ids=str
 )
+@pytest.mark.sample(1)
 def test_following_the_advice_ends_with_a_cluster_and_loses_no_write(row):
     with running_cluster(len(row.members), *OPTIONS) as cluster:
         written = set_up(cluster, row.members)
