@@ -19,8 +19,8 @@ from raftwire._transport._socket import (
     cannot_connect,
     connect,
     connect_limit,
+    is_hung_up,
     numeric_addresses,
-    raise_if_interrupt,
     resolve,
     tcp_socket,
 )
@@ -347,33 +347,26 @@ class AsyncConnection(asyncio.Protocol):
             # After a write has failed the transport reads no more, but responses may have arrived.
             self._draining = True
             with suppress(OSError):
-                self._read_to_end(self._transport)
+                descriptor = self._transport.get_extra_info("socket").fileno()
+                while not self.channel.closed and (data := read(descriptor, RECEIVE_BYTES)):
+                    self.data_received(data)
         self.close()
 
     def has_ended(self) -> bool:
         """Return whether the node has closed the connection, even if the loop has not noticed yet.
 
         A write that is sent into it would have an unknown outcome. Requests that are flushed
-        together share one check.
+        together share one check. It reads nothing, or the caller could lose others' responses.
         """
-        if self._is_checked or self._transport is None:
+        transport = self._transport
+        if self._is_checked or transport is None:
             return False
-        try:
-            if not self._transport.is_closing():
-                self._read_to_end(self._transport)
-        except BlockingIOError:
-            self._is_checked = True
-            return False
-        except OSError as error:
-            raise_if_interrupt(error)
-        self.retire()
-        return True
-
-    def _read_to_end(self, transport: asyncio.Transport) -> None:
-        """Take the responses that have arrived; raise BlockingIOError if more may follow."""
-        descriptor = transport.get_extra_info("socket").fileno()
-        while not self.channel.closed and (data := read(descriptor, RECEIVE_BYTES)):
-            self.data_received(data)
+        if transport.is_closing() or is_hung_up(transport.get_extra_info("socket").fileno()):
+            self.retire()
+            return True
+        self.flush_soon()  # The check expires even if the write is never queued.
+        self._is_checked = self._flush_due
+        return False
 
     def release(self) -> None:
         """Note that a request no longer uses the link."""

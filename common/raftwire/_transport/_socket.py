@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import signal
 import socket
 from contextlib import ExitStack
@@ -29,6 +30,9 @@ _KEEPALIVE: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 
 _SOCKET_PACKAGES: Final = ("raftwire", "gevent", "eventlet", "socks")
 """The packages in whose code a socket's own timeout is raised. Only that has no errno."""
+
+_HUNG_UP: Final[int] = getattr(select, "POLLRDHUP", 0) | getattr(select, "POLLHUP", 0)
+"""Linux reports the end of a TCP stream only as the first, which other systems lack."""
 
 Address = tuple[socket.AddressFamily, Any]
 
@@ -115,6 +119,15 @@ def connect(path: str) -> socket.socket:
         raise_if_interrupt(error)
         raise cannot_connect(path, error) from None
     return sock
+
+
+def is_hung_up(descriptor: int) -> bool:
+    """Return whether the other end is known to have closed a socket, even with bytes unread."""
+    if not isinstance(getattr(select, "poll", None), BuiltinMethodType):
+        return False  # eventlet removes it, and that of gevent lacks these events.
+    poll = select.poll()
+    poll.register(descriptor, _HUNG_UP)
+    return bool(poll.poll(0))
 
 
 def check_path(path: str) -> None:

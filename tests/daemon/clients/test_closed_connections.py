@@ -1,12 +1,17 @@
 """A write is not sent into a connection that the node has already closed."""
 
 import asyncio
+import signal
+import sys
+import time
 
 import pytest
 
-from raftwire import AsyncClient
+from raftwire import AdminError, AsyncClient
+from raftwire._transport._attempts import GRACE_S
+from raftwire.errors import Outcome
 from tests.harness.loops import run_in_uvloop
-from tests.harness.processes import DEADLINE
+from tests.harness.processes import DEADLINE, wait_for
 from tests.harness.remote import TlsCluster
 
 
@@ -37,3 +42,61 @@ def test_writes_succeed_after_a_restart_that_the_loop_has_not_seen(cluster, run,
             assert (await client.kv.get("k")).version == before.version + 1
 
     run(program())
+
+
+def stop_once_applied(cluster, key):
+    """Restart the node. It answers the write, and then calls all unanswered ones not applied."""
+    with cluster.client(timeout=DEADLINE) as other:
+        wait_for("the write", lambda: other.kv.get(key))
+    cluster[1].terminate()
+    cluster.start()
+
+
+async def send_put(client, key, **options):
+    """Return the task of a put that has been sent, and whose response the loop has not read."""
+    task = asyncio.create_task(client.kv.put(key, "", **options))
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    return task
+
+
+async def check_applied_once(client, task, key):
+    (result,) = await asyncio.gather(task, return_exceptions=True)
+    assert not isinstance(result, AdminError) or result.outcome is Outcome.UNKNOWN
+    assert (await client.kv.get(key)).version == 1
+
+
+def test_a_write_that_is_answered_just_after_its_timeout_has_an_unknown_outcome(cluster):
+    async def program():
+        async with cluster.by("tls").client(AsyncClient, 1, timeout=DEADLINE) as client:
+            await client.kv.put("k", "")
+            cluster[1].signal(signal.SIGSTOP)
+            late = await send_put(client, "late", timeout=0.5)
+            time.sleep(0.6 + GRACE_S)  # noqa: ASYNC251
+            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # The timer has run, and the task is next.
+            cluster[1].signal(signal.SIGCONT)
+            stop_once_applied(cluster, "late")
+            await client.kv.put("k", "")
+            await check_applied_once(client, late, "late")
+
+    asyncio.run(program())
+
+
+def test_the_check_of_an_interrupted_write_does_not_count_for_the_next(cluster):
+    def interrupt(frame, event, _):
+        if event == "call" and frame.f_code.co_name == "send_call":
+            raise InterruptedError
+
+    async def program():
+        async with AsyncClient(str(cluster[1].socket), timeout=DEADLINE) as client:
+            await client.kv.put("k", "")
+            sys.setprofile(interrupt)
+            with pytest.raises(InterruptedError):
+                await client.kv.put("k", "")
+            await asyncio.sleep(0)
+            cluster[1].kill()
+            cluster.start()
+            await client.kv.put("k", "")
+
+    asyncio.run(program())
