@@ -27,7 +27,7 @@ from raftwire._transport._attempts import (
     timed_out,
 )
 from raftwire._transport._base import BaseClient
-from raftwire._transport._link import AsyncConnection, settle, wait_on
+from raftwire._transport._link import LATE, AsyncConnection, settle, wait_on
 from raftwire._transport._pool import Pool
 from raftwire._transport._route import Scope, scope_of
 from raftwire._transport._waits import Waits, cancelled
@@ -508,7 +508,8 @@ def _no_response(link: AsyncConnection, call: Call[Any], found: object) -> Respo
     """Raise the reason why a request has no response; return None if it has only timed out."""
     if isinstance(found, AdminError):
         raise abandoned(call, found)
-    if link.channel.closed:
+    # A response that came after the deadline was dropped, so the node's refusal does not apply.
+    if link.channel.closed and found is not LATE:
         raise link.channel.lost(call, sent=True)
     return None
 

@@ -288,6 +288,10 @@ class Channel:
         error = connection_lost(call, self.endpoint, sent=sent, refusal=self._refusal)
         return self.unless_renewed(error)
 
+    def forget_refusal(self) -> None:
+        """Note that responses were lost: "not applied" holds only for requests that had none."""
+        self._refusal = None
+
     def unless_renewed(self, error: AdminError) -> AdminError:
         """Turn the refusal of an old certificate into a lost connection, if there is a new one."""
         if error.code != Code.PERMISSION or self._tls is None or not self._tls.outdated:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from math import inf
 from os import getpid, read
 from time import monotonic
-from typing import Any, Final, cast
+from typing import Any, Final, Literal, cast
 
 from raftwire._transport._attempts import Failover, not_greeted, not_taken
 from raftwire._transport._channel import Channel
@@ -41,8 +41,10 @@ _INBOX_MAX: Final = 256
 _SMALL_ANSWER_BYTES: Final = 16 * 1024
 """A stream on a shared link is interrupted at this many unread responses, or at a larger one."""
 
-Answer = asyncio.Future[Response | AdminError | None]
-"""A response, the reason to fail over, or None: the deadline has passed or the link is closed."""
+LATE: Final = "late"
+
+Answer = asyncio.Future[Response | AdminError | Literal["late"] | None]
+"""A response, the reason to fail over, `LATE` at the deadline, or None: the wait was ended."""
 
 
 def settle(future: asyncio.Future[Any], result: object = None) -> None:
@@ -281,12 +283,17 @@ class AsyncConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         channel = self.channel
         was_preparing = channel.is_preparing
-        for response in channel.incoming(data):
-            found = self._waiters.pop(response.id, None)
-            if found is not None and not found[0].done():
-                found[0].set_result(response)
-            elif (inbox := self.inboxes.get(response.id)) is not None:
-                self._keep(inbox, response)
+        try:
+            for response in channel.incoming(data):
+                found = self._waiters.pop(response.id, None)
+                if found is not None and not found[0].done():
+                    found[0].set_result(response)
+                elif (inbox := self.inboxes.get(response.id)) is not None:
+                    self._keep(inbox, response)
+        except BaseException:  # An interrupt: responses may be lost.
+            channel.forget_refusal()
+            self.close()
+            raise
         if channel.closed:
             self.close()
         elif was_preparing:
@@ -324,7 +331,7 @@ class AsyncConnection(asyncio.Protocol):
         for answer, earliest, failover, since, patience in self._waiters.values():
             deadline = self.channel.extended(earliest, patience)
             if deadline <= now:
-                settle(answer)
+                settle(answer, LATE)
             elif failover is None:
                 wake_at = min(wake_at, deadline)
             elif (error := self.channel.check(failover, since, now)) is not None:
@@ -343,8 +350,9 @@ class AsyncConnection(asyncio.Protocol):
     # ---- closing ---------------------------------------------------------------------------------
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if exc is not None and self._transport is not None:
+        if isinstance(exc, OSError) and exc.errno and self._transport is not None:
             # After a write has failed the transport reads no more, but responses may have arrived.
+            # Any other exception is an interrupt, which may have lost the bytes before these.
             self._draining = True
             with suppress(OSError):
                 descriptor = self._transport.get_extra_info("socket").fileno()

@@ -1,9 +1,10 @@
-"""A write is not sent into a connection that the node has already closed."""
+"""A write is not sent into a connection that the node has closed, and never sent twice."""
 
 import asyncio
 import signal
 import sys
 import time
+from contextlib import suppress
 
 import pytest
 
@@ -98,5 +99,44 @@ def test_the_check_of_an_interrupted_write_does_not_count_for_the_next(cluster):
             cluster[1].kill()
             cluster.start()
             await client.kv.put("k", "")
+
+    asyncio.run(program())
+
+
+@pytest.mark.parametrize("then", ["get", "put"])
+def test_a_write_whose_response_is_lost_to_an_interrupt_is_not_repeated(cluster, then):
+    class Soft(Exception):
+        """As Celery's SoftTimeLimitExceeded."""
+
+    def interrupt(frame, event, _):
+        if event == "return" and frame.f_code.co_name == "incoming":
+            raise Soft
+
+    async def program():
+        async with cluster.by("tls").client(AsyncClient, 1, timeout=DEADLINE) as client:
+            await client.kv.put("k", "")
+            first = await send_put(client, then)
+            stop_once_applied(cluster, then)
+            sys.setprofile(interrupt)
+            try:
+                with suppress(Soft):
+                    await (client.kv.put("k", "") if then == "put" else client.kv.get("k"))
+            finally:
+                sys.setprofile(None)
+            await check_applied_once(client, first, then)
+
+    asyncio.run(program())
+
+
+def test_a_late_response_that_is_read_after_a_failed_send_leaves_the_outcome_unknown(cluster):
+    async def program():
+        async with cluster.by("tls").client(AsyncClient, 1, timeout=DEADLINE) as client:
+            await client.kv.put("k", "")
+            late = await send_put(client, "drained", timeout=0.5)
+            stop_once_applied(cluster, "drained")
+            time.sleep(0.6 + GRACE_S)  # noqa: ASYNC251
+            # They take several sends in the turn of the timer, and the second fails.
+            await asyncio.gather(*(client.kv.get("k") for _ in range(200)))
+            await check_applied_once(client, late, "drained")
 
     asyncio.run(program())
