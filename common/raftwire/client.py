@@ -335,7 +335,7 @@ class Client(BaseClient, AdminMethods, BlockingCaller):
                 if connection.channel.url is not None and call.writes:
                     # Detect a closed connection first: TCP would accept the write, and its
                     # outcome would be unknown.
-                    connection.read(0.0)
+                    connection.read_arrived()
                 if connection.channel.is_reusable(monotonic()):
                     return connection
             connection.close()

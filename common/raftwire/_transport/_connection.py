@@ -151,8 +151,11 @@ class Connection:
                     return False
         return True
 
-    def read(self, seconds: float) -> None:
-        """Wait for bytes and add their responses to the inbox, or mark the channel as closed."""
+    def read(self, seconds: float) -> bool:
+        """Wait for bytes and add their responses to the inbox, or mark the channel as closed.
+
+        Return whether any have arrived.
+        """
         sock, channel = self._sock, self.channel
         assert sock is not None
         seconds = min(seconds, BLOCK_MAX_S) if seconds > 0 else 0.0
@@ -168,12 +171,18 @@ class Connection:
         except OSError as error:
             raise_if_interrupt(error, due, sock.recv)
             if _is_wait_over(error):
-                return
+                return False
             data = b""
         if data:
             self.inbox.extend(channel.incoming(data))
         else:
             channel.closed = True
+        return bool(data)
+
+    def read_arrived(self) -> None:
+        """Read without waiting. The end of a connection shows only after all of its bytes."""
+        while not self.channel.closed and self.read(0.0):
+            pass
 
     def wait(
         self, deadline: float, failover: Failover | None, since: float, patience: float

@@ -113,8 +113,7 @@ class Pipeline:
         client, attempts = self._client, due[0].attempts
         endpoint = client._route.pick(Scope.LEADER, attempts.failures if attempts else None)
         if (old := self._connection) is not None:
-            if not self._sent:
-                old.read(0.0)
+            old.read_arrived()
             self._leaving |= old.channel.endpoint != endpoint or not old.channel.is_reusable(now)
             if self._leaving and self._sent:
                 return

@@ -1,6 +1,7 @@
 """A write is not sent into a connection that the node has closed, and never sent twice."""
 
 import asyncio
+import select
 import signal
 import sys
 import time
@@ -8,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from raftwire import AdminError, AsyncClient
+from raftwire import AdminError, AsyncClient, Client, admin, kv
 from raftwire._transport._attempts import GRACE_S
 from raftwire.errors import Outcome
 from tests.harness.loops import run_in_uvloop
@@ -140,3 +141,32 @@ def test_a_late_response_that_is_read_after_a_failed_send_leaves_the_outcome_unk
             await check_applied_once(client, late, "drained")
 
     asyncio.run(program())
+
+
+def test_a_blocking_client_finds_the_end_after_unread_responses(cluster):
+    with cluster.by("tls").client(Client, 1, timeout=DEADLINE) as client:
+        client.kv.put("k", "")
+        # As the late responses of a lock's watch, or of a refresh of the members.
+        (connection,) = client._idle[cluster.url(1)]
+        connection.channel.send(admin.hello().request, DEADLINE)
+        connection.flush(time.monotonic() + DEADLINE)
+        wait_for("the response", lambda: is_readable(connection._sock))
+        cluster[1].kill()
+        cluster.start()
+        client.kv.put("k", "")
+
+
+def is_readable(sock):
+    poll = select.poll()
+    poll.register(sock, select.POLLIN)
+    return poll.poll(0)
+
+
+def test_propose_many_finds_the_end_while_responses_are_unread(cluster):
+    invalid = b"", "k" * 10_000  # Its result is yielded before any response is read.
+    first, second = kv.put("first", ""), kv.put("second", "")
+    with cluster.client(timeout=DEADLINE) as client:
+        results = client.propose_many([invalid, first, second], inflight=2)
+        assert next(results).error
+        stop_once_applied(cluster, "first")
+        assert [result.error for result in results] == [None, None]
