@@ -22,7 +22,7 @@ def blocks(heading):
     return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
 
 
-def follow(cluster, block, host=1):
+def follow(cluster, block, host=1, *, forks=True):
     """Run a block on the host of a node; the test stands in for systemd. Return its output."""
     node, output = cluster[host], ""
     script = block.replace("N=1\n", "").replace("$N", str(host)).replace("\\\n", "")
@@ -38,7 +38,7 @@ def follow(cluster, block, host=1):
         elif line.startswith("raftctl "):
             socket = () if "--id" in line else ("-s", str(node.socket))
             with contextlib.chdir(cluster.folder):
-                ran = run_ctl(*socket, *shlex.split(line)[1:])
+                ran = run_ctl(*socket, *shlex.split(line)[1:], forks=forks)
             assert ran.code == 0, f"{line}\n{ran.err}"
             output += ran.out
         else:
@@ -111,5 +111,6 @@ def test_root_leaves_the_data_to_its_owner():
         for path in (cluster.folder, data, *data.rglob("*")):
             os.chown(path, 65534, -1)
         for block in (recover, salvage):
-            follow(cluster, block.replace("systemctl start raftd@1\n", ""))
+            # Not forked: an import after the switch to the owner may fail.
+            follow(cluster, block.replace("systemctl start raftd@1\n", ""), forks=False)
             assert {path.stat().st_uid for path in (data, *data.rglob("*"))} == {65534}
