@@ -170,3 +170,15 @@ def test_propose_many_finds_the_end_while_responses_are_unread(cluster):
         assert next(results).error
         stop_once_applied(cluster, "first")
         assert [result.error for result in results] == [None, None]
+
+
+def test_a_response_is_read_after_a_failed_send(cluster):
+    async def program():
+        async with AsyncClient(str(cluster[1].socket), timeout=DEADLINE) as client:
+            await client.kv.put("k", "")
+            answered = await send_put(client, "answered")
+            stop_once_applied(cluster, "answered")
+            await client.kv.get("k")  # Unlike a write, it is sent without a check.
+            await answered
+
+    asyncio.run(program())
