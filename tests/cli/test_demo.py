@@ -85,7 +85,6 @@ def test_all_steps_are_shown_and_nothing_is_left() -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-@pytest.mark.sample(1)
 def test_an_interrupted_demo_leaves_nothing(number: signal.Signals) -> None:
     with demo() as process:
         assert process.stdout is not None

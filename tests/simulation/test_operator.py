@@ -140,7 +140,6 @@ def table():
 
 
 @pytest.mark.parametrize(("state", "handicap", "way"), list(table()))
-@pytest.mark.sample(6)
 def test_following_the_advice_ends_with_a_serving_cluster(cluster, state, handicap, way):
     run = cluster()
     reach(run, state)
