@@ -364,12 +364,14 @@ class RaftLoop(NodeContext):
         late = now - self._next_tick
         if self.raft.leader_id and not self.raft.election_elapsed:
             self.leader_heard = self._next_tick - interval  # It has reset the timer since then.
+        expiry_time = now
         if late > self.config.election_timeout / 2:
             # The process was stopped or swapped out, or its disk was slow. Messages that arrived
             # meanwhile are still in the sockets: step them before an election timeout counts.
             self.counters.stalls += 1
             self.log.warning("the event loop stood still", seconds=round(late, 3))
-            self._next_tick = now + interval
+            # Held requests get a turn first, too, or they would be refused for lack of a leader.
+            expiry_time, self._next_tick = self._next_tick, now + interval
             self.raw.expire_lease()
         else:
             # A late timer catches up by at most a heartbeat, never by a whole election timeout.
@@ -388,8 +390,8 @@ class RaftLoop(NodeContext):
         if self.failed:
             return
         self._timer = self.loop.call_at(self._next_tick, self._tick)
-        self.proposals.expire(now)
-        self.reads.expire(now)
+        self.proposals.expire(expiry_time)
+        self.reads.expire(expiry_time)
         self.proposals.update_window()
         self.reads.update_window()
         self.proposals.apply_lag = self.raft.raft_log.committed - self.raft.raft_log.applied

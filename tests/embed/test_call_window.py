@@ -2,13 +2,16 @@
 
 import asyncio
 import itertools
+import time
 
 import pytest
 
 import raftd
+from raftd.consensus.pending import HOLD_ELECTIONS, FutureClient
 from raftd.objects.apply import costs
 from raftwire.errors import AdminError
 from tests.embed.test_batches import commands, together
+from tests.harness.processes import wait_for
 
 _clock = [0.0]
 
@@ -92,3 +95,25 @@ def test_closing_sends_the_calls_that_wait_for_the_window(start):
     worker.cheap()
     results = together(node, *(worker.work.aio(60) for _ in range(30)), node._node.close())
     assert results[:-1] == list(range(2, 32))
+
+
+@pytest.mark.parametrize("kind", ["proposal", "read"])
+def test_a_stall_before_its_first_turn_refuses_no_request(start, kind):
+    """The retry of a refused call would come after later calls."""
+    node = start().node(1)
+    node.propose(b"first")
+    consensus = node._node._running().consensus
+
+    async def run():
+        client = FutureClient()
+        if kind == "read":
+            refused = consensus.read(client, 0, None, 60)
+        else:
+            refused = consensus.propose(client, 0, b"second", "", 60)
+        end = time.monotonic() + (HOLD_ELECTIONS + 1) * consensus.election_timeout
+        wait_for("the end of the stall", lambda: time.monotonic() > end)
+        consensus._timer.cancel()
+        consensus._tick()  # As if it had been due in this round of the event loop.
+        return await client.result(refused)
+
+    assert node._wait(run())
