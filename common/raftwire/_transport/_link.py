@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from os import getpid, read
+from os import getpid, readv, urandom
 from time import monotonic
 from typing import Any, Final, Literal, cast
 
@@ -40,6 +40,9 @@ _DIAL_MAX_S: Final = 30.0
 _INBOX_MAX: Final = 256
 _SMALL_ANSWER_BYTES: Final = 16 * 1024
 """A stream on a shared link is interrupted at this many unread responses, or at a larger one."""
+
+_BLANK: Final = urandom(16) * (RECEIVE_BYTES // 16)
+"""The contents of a new receive buffer. They are random, so that a read leaves a trace in it."""
 
 LATE: Final = "late"
 
@@ -83,7 +86,7 @@ async def wait_on(future: asyncio.Future[Any], seconds: float, waits: Waits) -> 
         waits.wakers.discard(wake)
 
 
-class AsyncConnection(asyncio.Protocol):
+class AsyncConnection(asyncio.BufferedProtocol):
     """One connection: writes frames, and passes responses to the requests that wait for them."""
 
     def __init__(
@@ -113,6 +116,8 @@ class AsyncConnection(asyncio.Protocol):
         # One timer for all waiters.
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = inf
+        self._buffer: bytearray | None = None  # From a read until its responses are passed on.
+        self._has_lost_bytes = False
         self._flush_due = False
         self._is_checked = False  # By `has_ended`, since the last flush.
         # When the connection setup last made progress; 0: it has not begun.
@@ -169,8 +174,6 @@ class AsyncConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Not every event loop's transports are subclasses of asyncio's: uvloop's are not.
         self._transport = cast(asyncio.Transport, transport)
-        if hasattr(transport, "max_size"):
-            transport.max_size = RECEIVE_BYTES  # asyncio's own loop allocates 256 KiB for a read.
         if self.channel.closed:
             transport.close()
         self.resume_writing()
@@ -280,11 +283,22 @@ class AsyncConnection(asyncio.Protocol):
     def forget(self, request_id: int) -> None:
         self._waiters.pop(request_id, None)
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, sizehint: int) -> bytearray:
+        # After a KeyboardInterrupt between its read and `buffer_updated`, asyncio just reads on.
+        if self._buffer is not None and self._buffer != _BLANK:
+            self._has_lost_bytes = True
+        self._buffer = bytearray(_BLANK)
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self._has_lost_bytes:
+            self.close()
+            return
+        assert self._buffer is not None
         channel = self.channel
         was_preparing = channel.is_preparing
         try:
-            for response in channel.incoming(data):
+            for response in channel.incoming(bytes(self._buffer[:nbytes])):
                 found = self._waiters.pop(response.id, None)
                 if found is not None and not found[0].done():
                     found[0].set_result(response)
@@ -294,6 +308,7 @@ class AsyncConnection(asyncio.Protocol):
             channel.forget_refusal()
             self.close()
             raise
+        self._buffer = None
         if channel.closed:
             self.close()
         elif was_preparing:
@@ -356,8 +371,10 @@ class AsyncConnection(asyncio.Protocol):
             self._draining = True
             with suppress(OSError):
                 descriptor = self._transport.get_extra_info("socket").fileno()
-                while not self.channel.closed and (data := read(descriptor, RECEIVE_BYTES)):
-                    self.data_received(data)
+                while not self.channel.closed and (
+                    size := readv(descriptor, [self.get_buffer(-1)])
+                ):
+                    self.buffer_updated(size)
         self.close()
 
     def has_ended(self) -> bool:

@@ -182,3 +182,35 @@ def test_a_response_is_read_after_a_failed_send(cluster):
             await answered
 
     asyncio.run(program())
+
+
+def interrupt_next_read(loop):
+    """Run the loop until a KeyboardInterrupt that comes just after it has read from a socket."""
+
+    def interrupt(frame, event, function):
+        if event == "c_return" and function.__name__.startswith("recv"):
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):  # noqa: PT012
+        sys.setprofile(interrupt)
+        loop.run_forever()
+
+
+def test_a_watch_skips_no_event_that_the_loop_drops_at_an_interrupt(cluster):
+    with asyncio.Runner() as runner, cluster.client(timeout=DEADLINE) as other:
+        loop, client = runner.get_loop(), AsyncClient(str(cluster[1].socket), timeout=DEADLINE)
+        values = asyncio.Queue()
+
+        async def watch():
+            async for event in client.kv.watch("watched", start_revision=1):
+                values.put_nowait(event.kv.value)
+
+        watching = loop.create_task(watch())
+        other.kv.put("watched", "1")
+        assert runner.run(values.get()) == b"1"
+        other.kv.put("watched", "2")
+        interrupt_next_read(loop)
+        other.kv.put("watched", "3")
+        assert runner.run(values.get()) == b"2"
+        watching.cancel()
+        runner.run(client.aclose())
