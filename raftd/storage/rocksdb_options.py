@@ -127,6 +127,7 @@ def options_for(
     options.set_wal_recovery_mode(rocksdict.DBRecoveryMode.tolerate_corrupted_tail_records())
     options.set_paranoid_checks(True)
     options.set_max_open_files(open_files.share(_OPEN_FILES_MAX, 8))
+    options.set_max_file_opening_threads(1)  # Or each column family starts 15, for a few tables.
     options.set_table_cache_num_shard_bits(2)  # Each shard rounds its part of that number up.
     options.set_max_background_jobs(_BACKGROUND_JOBS)
     options.set_max_total_wal_size(_WAL_BYTES_MAX)
