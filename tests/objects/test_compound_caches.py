@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from sortedcontainers import SortedList
 
 import raftd
 from raftd.objects.state.publish import restore
@@ -117,3 +118,39 @@ def test_a_linearizable_read_keeps_a_container_that_the_program_holds(member):
     held = one.root._list
     run_read(one.machine.state, "extended", [0], {})
     assert one.root._list is held
+
+
+class Memo(dict):
+    def __init__(self):
+        self.put = super().__setitem__
+
+
+class Ranking(raftd.Replicated):
+    def __init__(self):
+        self.scores = [3, 1]
+        self._done, self._sorted, self._memo = 0, SortedList(range(10, 5000)), Memo()
+
+    @raftd.readonly
+    def lowest(self):
+        self._sorted.update(self.scores[self._done :])
+        self._done = len(self.scores)
+        return self._sorted[:3]
+
+    @raftd.readonly
+    def square(self, n):
+        if n not in self._memo:
+            self._memo.put(n, n * n)
+        return self._memo[n]
+
+    @raftd.replicated
+    def done(self):
+        return self._done
+
+
+def test_a_cache_with_a_part_that_cannot_be_saved_is_hidden_from_calls_alone(member, caplog):
+    one = member(Ranking, 4)
+    for n in range(3):
+        assert run_read(one.machine.state, "lowest", [], {}) == [1, 3, 10]
+        assert run_read(one.machine.state, "square", [n], {}) == n * n
+    assert one.call("done") == 0
+    assert caplog.text.count("an object in Ranking._sorted has changed") == 1

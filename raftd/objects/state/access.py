@@ -4,7 +4,7 @@ A method may reach that copy through a closure or another object; its stored att
 those of the working copy. Any other code may change a value in place, so a value that was handed
 out is decoded again before a linearizable read. What a read-only method or a setter does to a
 private attribute is hidden from calls, and from linearizable reads unless the program changes it
-too.
+too, or the read has also changed something that cannot be hidden.
 """
 
 import inspect
@@ -40,6 +40,7 @@ from raftd.objects.state.base import (
 )
 from raftd.objects.state.equality import are_equal
 from raftd.objects.state.state import Attribute, State
+from raftd.objects.state.unsaved import Unsaved
 from raftd.objects.state.visits import (
     LARGE_ITEMS,
     Aids,
@@ -82,6 +83,7 @@ class Watch:
         "_setter",
         "_state",
         "_traces",
+        "_unsaved",
         "_used",
         "_visits",
     )
@@ -94,6 +96,7 @@ class Watch:
         self._seen: set[Attribute] = set()  # All private ones that it has used.
         self._traces: set[Trace] = set()
         self._visits: dict[Attribute, Visit] = {}
+        self._unsaved: dict[Attribute, Unsaved] = {}
         self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it has assigned to the others.
         # For the attributes with aliases: the former values of all of them.
         self._groups: dict[Attribute, dict[tuple[State, Attribute], Saved]] = {}
@@ -168,10 +171,13 @@ class Watch:
                 holder.traces[alias] = state.traces.get(key)
                 holder.read_aids.pop(alias, None)
                 holder.aliases.pop(alias, None)
-        if len(self._seen) > 1 and not self._setter:
+        if (len(self._seen) > 1 or self._unsaved) and not self._setter:
             caches.note_parts(state, self._seen)
+            tied = self._tied_to_unsaved() if self._unsaved else []
             if self._is_fresh:
-                self._keep_whole()
+                self._keep_whole(is_tied=bool(tied))
+            for key in tied:
+                state.traces[key] = Trace(None, [], is_shared=True)
         for key, visit in hidden_visits.items():
             state.untraced[key] = (visit.undo(),)
 
@@ -183,12 +189,22 @@ class Watch:
                 return True
         return False
 
-    def _keep_whole(self) -> None:
+    def _tied_to_unsaved(self) -> list[Attribute]:
+        """Return the filled attributes that must stay so, since an unsaved part has changed too."""
+        state = self._state
+        keys = self._seen.union(self._groups).intersection(state.untraced) - state.from_setters
+        filled = [key for key in keys if not ((trace := state.traces.get(key)) and trace.is_shared)]
+        changed = filled and [key for key, each in self._unsaved.items() if each.take_change()]
+        for key in changed:
+            _warn_of_unsaved(_where(state, *key), ", ".join(sorted(name for _, name in filled)))
+        return filled if changed else []
+
+    def _keep_whole(self, *, is_tied: bool) -> None:
         """Let plain reads see the whole cache of a linearizable read, if they see a part of it."""
         state = self._state
         hidden = {key for key in self._seen if self._hides(key)}
         visible = (self._used.keys() & state.untraced.keys()) | (self._seen & state.handed_out)
-        if hidden and any(caches.is_filled(state, key) for key in visible):
+        if hidden and (is_tied or any(caches.is_filled(state, key) for key in visible)):
             others = caches.whole(state, hidden) - self._seen
             left: dict[Attribute, Any] = {
                 key: Saved(self._hidden.get(key, before)).copy
@@ -219,6 +235,9 @@ class Watch:
                 aids = state.read_aids.get(key) or state.read_aids.setdefault(key, Aids())
                 if aids.is_held is None:
                     aids.is_held = _is_held(instance, key[1])
+                    aids.unsaved = Unsaved(private.present(instance, key[1])) or None
+                if aids.unsaved is not None:
+                    self._unsaved[key] = aids.unsaved
             self._save_aliases(key)
             # An assignment by the program removes the former value without this lock.
             if self._hides(key) and (before := state.untraced.get(key)) is not None:
@@ -620,6 +639,17 @@ def _warn_of_read(where: str) -> None:
         "%s has changed during a read-only method, so calls and linearizable reads may get its"
         " former value; unless it is a cache of stored data, name it in local= of the class",
         where,
+    )
+
+
+@lru_cache(1024)
+def _warn_of_unsaved(where: str, names: str) -> None:
+    _log.warning(
+        "an object in %s has changed and cannot be reset, so linearizable reads see what a"
+        " read-only method has done to %s, and a snapshot does not reset it; if that object is part"
+        " of the same cache, name all of them in local= of the class, otherwise only the object",
+        where,
+        names,
     )
 
 

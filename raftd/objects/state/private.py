@@ -261,6 +261,12 @@ def inner_values(value: Any) -> Iterator[Any]:
     for base in (dict, list, tuple, set, frozenset, deque):
         if issubclass(kind, base):
             yield from list(base.__iter__(value))
+    yield from slot_values(value)
+
+
+def slot_values(value: Any) -> Iterator[Any]:
+    """Yield the slots and ``__dict__`` of a value, without running its code."""
+    kind: Any = type(value)
     for slot in slots_of(kind):
         with suppress(AttributeError):
             yield slot.__get__(value)

@@ -19,6 +19,7 @@ from raftd.objects.format.namespaces import defined_in
 from raftd.objects.state.census import Census
 from raftd.objects.state.equality import are_equal, fingerprint
 from raftd.objects.state.private import is_watched, mutable_parts, repeated_parts, save
+from raftd.objects.state.unsaved import Unsaved
 
 LARGE_ITEMS: Final = 500
 """A container with more items than this, those of the containers in it included, has a stand-in."""
@@ -125,6 +126,7 @@ class Aids:
     def __init__(self) -> None:
         self.is_held: bool | None = None
         self.has_shared_parts: bool | None = None
+        self.unsaved: Unsaved | None = None
         self.stand_ins: dict[Path, StandIn] = {}
         self.whole: Saved | None = None  # Comparing is faster than copying.
         self.for_aliases: Saved | None = None  # Of a large value, for reads through other names.

@@ -7,13 +7,23 @@ from raftd.objects.state.runner import run_read
 from tests.objects.changes.cluster import Cluster, Wrong
 
 _SOURCE = """
-import collections, raftd
+import collections, queue, raftd
+
+class Index:
+    def __init__(self):
+        self.all = []
+
+class Recent(dict):
+    def __init__(self):
+        self.order = queue.Queue()
 
 class Root(raftd.Replicated):
     def __init__(self):
         self.all = [0]
         self._ok, self._key, self._value, self._list = False, None, None, []
         self._memo = collections.OrderedDict()
+        self._done, self._index, self._recent = 0, Index(), Recent()
+        self._order = queue.Queue()
 
     def find(self, k):
 {read}
@@ -37,6 +47,11 @@ _ON_KEY = (
     "self._key = None",
     "self._key, self._list = 0, self.all[:]",
     "if self._key is not None: self._key = None",
+)
+_WITH_QUEUE = (
+    "memo, key = {}, (k, len(self.all)); order = {}\n"
+    "if key not in memo: memo[key] = self.all[k:]; order.put(key)\n"
+    "if order.qsize() > 1: del memo[order.get()]\nreturn memo[key]"
 )
 # A read that returns ``self.all[k:]``, and the ways in which a call keeps it right.
 PATTERNS = {
@@ -92,6 +107,27 @@ PATTERNS = {
         "if not hasattr(self, '_new'): self._new = self.all[:]\nreturn self._new[k:]",
         ("if hasattr(self, '_new'): del self._new", "vars(self).pop('_new', None)"),
     ),
+    "cursor and an undeclared index": (
+        "self._index.all += self.all[self._done:]; self._done = len(self.all)\n"
+        "return self._index.all[k:]",
+        ("pass",),
+    ),
+    "cursor and an undeclared index that starts later": (
+        "self._index.all += self.all[self._done or 1:]; self._done = len(self.all)\n"
+        "return [0, *self._index.all][k:]",
+        ("pass",),
+    ),
+    "cursor, flag and an undeclared index": (
+        "if not self._ok: self._index.all += self.all[self._done:]\n"
+        "self._ok, self._done = True, len(self.all); return self._index.all[k:]",
+        ("self._ok = False",),
+    ),
+    "memo beside a constant object": (
+        "return self._memo.setdefault(k, self.all[k:] + self._index.all)",
+        _ON_MEMO,
+    ),
+    "LRU of a dict and a queue": (_WITH_QUEUE.format("self._memo", "self._order"), ("pass",)),
+    "LRU with a queue inside": (_WITH_QUEUE.format("self._recent", "memo.order"), ("pass",)),
 }
 _READS = ("plain 9", "plain 0", "linearizable 9", "linearizable 0")
 _STEPS = (*_READS, "call", "restart", "snapshot")

@@ -1,0 +1,89 @@
+"""Notices changes in the parts of a private attribute that a read cannot save.
+
+A cache with such a part cannot be set aside as a whole, and its other parts must not be set aside
+alone: a cursor would go back while its index stays filled.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from datetime import tzinfo
+from itertools import islice
+from pathlib import PurePath
+from queue import Queue
+from types import BuiltinMethodType, MethodType, MethodWrapperType
+from typing import Any, Final
+
+from raftd.objects.format import classes
+from raftd.objects.format.codec import is_scalar
+from raftd.objects.state.private import is_data, is_watched, slot_values
+
+PARTS_MAX: Final = 100
+"""Only this many of the outermost parts of a value are looked at, so that no read pays for more."""
+
+_CONTAINERS: Final[tuple[Any, ...]] = (dict, list, tuple, set, deque)
+_METHODS: Final = (MethodType, BuiltinMethodType, MethodWrapperType)
+_CONSTANT: Final = (PurePath, tzinfo, frozenset)
+"""The first two cache things in themselves."""
+
+
+class Unsaved:
+    """The objects of undeclared classes, queues and bound methods in a value; false if none."""
+
+    def __init__(self, value: Any) -> None:
+        parts = _outermost([value], lambda kind: is_watched(kind) and kind not in classes.BY_TYPE)
+        self._parts = [
+            part for part in parts if _can_change(type(part)) and not is_watched(type(part))
+        ]
+        self._outline = _outline(self._parts)
+
+    def __bool__(self) -> bool:
+        return bool(self._parts)
+
+    def take_change(self) -> bool:
+        """Return whether they have changed since the last call."""
+        before, self._outline = self._outline, _outline(self._parts)
+        return before != self._outline
+
+
+def _can_change(kind: Any) -> bool:
+    if kind in _METHODS or issubclass(kind, Queue):
+        return True
+    return is_data(kind) and not issubclass(kind, _CONSTANT)
+
+
+def _outline(values: list[Any]) -> list[Any]:
+    return [
+        part if is_scalar(part) else (id(part), [base.__len__(part) for base in _bases(part)])
+        for part in _outermost(values, _can_change)
+    ]
+
+
+def _outermost(values: list[Any], enters: Callable[[Any], bool]) -> list[Any]:
+    """Return values and their parts, breadth first, without running their code."""
+    found = values.copy()
+    for part in found:
+        if (free := PARTS_MAX - len(found)) > 0 and enters(type(part)):
+            # A class without a hash cannot be looked up.
+            found += [each for each in _inside(part, free) if _metaclass(each).__hash__]
+    return found
+
+
+def _metaclass(value: Any) -> Any:
+    return type(type(value))
+
+
+def _bases(value: Any) -> list[Any]:
+    return [base for base in _CONTAINERS if issubclass(type(value), base)]
+
+
+def _inside(value: Any, count: int) -> Iterable[Any]:
+    if type(value) in _METHODS:
+        return [value.__self__]
+    found = list(slot_values(value))
+    for base in _bases(value):
+        # Half, so that a long container leaves some for the attributes beside it.
+        items = dict.values(value) if base is dict else base.__iter__(value)
+        with suppress(RuntimeError):  # Another thread is changing it.
+            found += islice(items, count // 2)
+    return found
