@@ -18,6 +18,7 @@ from raftd.objects.format import pydantic_fields, schemas, standard_types
 from raftd.objects.format.features import ProbeRefused, converting, probing_defaults, run_factory
 from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.schemas import Part, Schema
+from raftd.objects.format.signatures import signature_of
 
 T = TypeVar("T")
 
@@ -405,7 +406,7 @@ class Record(Form):
     def parameters(self) -> dict[str, inspect.Parameter]:
         """Those of the constructor; the class may have inherited another ``__signature__``."""
         constructor = self.kind.__new__ if issubclass(self.kind, tuple) else self.kind.__init__
-        return dict(inspect.signature(MethodType(constructor, self.kind)).parameters)
+        return dict(signature_of(MethodType(constructor, self.kind), unwrap=True).parameters)
 
 
 def is_generated(method: Any) -> bool:

@@ -1,7 +1,6 @@
 """The defaults and aliases of pydantic's fields, read without importing pydantic."""
 
 import copy
-import inspect
 import sys
 import types
 import typing
@@ -13,6 +12,7 @@ from typing import Any
 
 from raftd.objects.format.features import ProbeRefused
 from raftd.objects.format.schemas import Part
+from raftd.objects.format.signatures import signature_of
 
 
 def config_of(kind: Any) -> Any:
@@ -66,7 +66,7 @@ def is_field(default: Any) -> bool:
 def takes_fields(factory: Any) -> bool:
     """Return whether pydantic would pass the other fields to a default factory."""
     try:
-        (only,) = inspect.signature(factory).parameters.values()
+        (only,) = signature_of(factory, unwrap=True).parameters.values()
     except (TypeError, ValueError):
         return False
     return only.kind <= only.POSITIONAL_OR_KEYWORD and only.default is only.empty

@@ -15,13 +15,13 @@ class _Default:
         return ""
 
 
-def signature_of(function: Callable[..., Any]) -> Signature:
-    """Return a function's own signature. Its annotations may name classes that do not exist yet."""
+def signature_of(function: Callable[..., Any], *, unwrap: bool = False) -> Signature:
+    """Return a function's signature. Its annotations may name classes that do not exist yet."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
-        return inspect.signature(function, follow_wrapped=False, annotation_format=Format.STRING)
-    return inspect.signature(function, follow_wrapped=False)
+        return inspect.signature(function, follow_wrapped=unwrap, annotation_format=Format.STRING)
+    return inspect.signature(function, follow_wrapped=unwrap)
 
 
 def signature_text(function: Callable[..., Any]) -> str:

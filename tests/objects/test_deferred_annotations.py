@@ -1,0 +1,55 @@
+"""From Python 3.14 on, an annotation may name a class that only type checkers import."""
+
+import sys
+
+import pytest
+
+from tests.objects.changes.cluster import Cluster, Program
+
+pytestmark = [
+    pytest.mark.usefixtures("declared"),
+    pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once"),
+]
+
+PROGRAM = """
+import functools, pydantic, raftd
+from dataclasses import dataclass, field
+from typing import NamedTuple
+DEFAULT = {}
+def make() -> Absent[int]: return DEFAULT
+@raftd.storable
+@dataclass
+class Inner:
+    n: Absent | int = DEFAULT
+    def __int__(self): return self.n
+@raftd.storable
+{}
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def add(self) -> Absent:
+        self.item = Item()
+        return int(self.item.n)
+"""
+
+PLAIN = "@dataclass\nclass Item:\n n: Absent = "
+MODEL = "class Item(pydantic.BaseModel):\n parent: Item | None = None\n n: object = pydantic.Field"
+FACTORIES = ["make", "functools.cache(make)", "functools.partial(make)", "Inner"]
+CLASSES = {
+    "named tuple": "class Item(NamedTuple):\n n: Absent | int = DEFAULT",
+    "dataclass": PLAIN + "DEFAULT",
+    "slots": "@dataclass(slots=True)\nclass Item:\n n: absent.Number = DEFAULT",
+    "constructor": PLAIN + "DEFAULT\n def __init__(self, n: Absent = DEFAULT): self.n = n",
+    "post_init": PLAIN + "DEFAULT\n def __post_init__(self) -> Absent: pass",
+    **{f"dataclass {each}": f"{PLAIN}field(default_factory={each})" for each in FACTORIES},
+    **{f"model {each}": f"{MODEL}(default_factory={each})" for each in FACTORIES},
+}
+
+
+@pytest.mark.parametrize("kind", CLASSES)
+def test_members_start_and_follow_a_changed_default(kind):
+    old, new = (PROGRAM.format(default, CLASSES[kind]) for default in (1, 2))
+    cluster = Cluster(old)
+    for node, expected in zip(cluster.nodes, (1, 1, 2), strict=True):
+        node.start(Program(new), node.checkpoint())
+        cluster.prepare(node)
+        assert cluster.call(node, "add") == expected
