@@ -1,11 +1,14 @@
 """A read returns all items of a container, also of one that ``copy.copy`` does not reproduce."""
 
+import itertools
+import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass
 
 import pytest
 
 import raftd
+from raftd.objects.state.containers import copy_containers
 
 BASES = [list, deque, dict, defaultdict, OrderedDict, Counter]
 METHODS = {
@@ -86,3 +89,56 @@ def test_a_subclass_in_a_deque_is_intact_and_its_neighbours_are_copies(member, b
     result[0].append(1)
     result[1].content.append(1)
     assert holder.get() == deque([[], Envelope([]), wrap(value)])
+
+
+@pytest.mark.sample(20)
+@pytest.mark.parametrize("size", [1, 600])
+@pytest.mark.parametrize("place", [place for place in PLACES if place != "deque"])
+@pytest.mark.parametrize("base", [*BASES, set, bytearray])
+def test_each_place_in_a_result_has_its_own_copy(member, base, place, size):
+    def make():
+        value = base()
+        fill = value.update if isinstance(value, (dict, set)) else value.extend
+        fill(bytes(size) if base is bytearray else dict.fromkeys(range(size), 1))
+        return value
+
+    holder, wrap, value = member(Holder, 4).root, PLACES[place], make()
+    holder._value = [deque([value]), value, wrap(value)]
+    result = holder.get()
+    result[1].clear()
+    assert result == [deque([make()]), base(), wrap(make())]
+
+
+@pytest.mark.parametrize("base", [list, deque])
+def test_a_graph_with_cycles_is_not_copied_once_for_each_path(member, base):
+    holder, nodes = member(Holder, 4).root, [base() for _ in range(20)]
+    for node in nodes:
+        node.extend(nodes)
+    holder._value = nodes
+    assert holder.get()[1][2][3] is not nodes[3]
+
+
+@pytest.mark.parametrize("part", [dict, type("Own", (dict,), {})])
+@pytest.mark.parametrize("place", PLACES)
+def test_a_part_that_the_items_of_a_deque_share_costs_once(place, part):
+    def steps(size):
+        shared, count = [[[] for _ in range(size)], part()], itertools.count()
+        value = deque(PLACES[place](Envelope(shared)) for _ in range(size))
+        former = sys.getprofile()
+        sys.setprofile(lambda *_: next(count))
+        try:
+            copy_containers(value, declared=True)
+        finally:
+            sys.setprofile(former)
+        return next(count)
+
+    assert steps(40) < 5 * steps(10)
+
+
+def test_a_failed_copy_leaves_no_incomplete_item():
+    deep = []
+    for _ in range(sys.getrecursionlimit()):
+        deep = [deep]
+    item = Envelope(deep)
+    for each in copy_containers([deque([item]), deque([item])], declared=True):
+        assert len(each[0].content) == 1

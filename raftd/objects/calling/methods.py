@@ -25,8 +25,8 @@ from raftd.objects.format.features import applying, using
 from raftd.objects.format.listing import Part
 from raftd.objects.format.signatures import mismatch, signature_of, signature_text
 from raftd.objects.state.base import Place, Scope, Stateful, behind_proxy, in_call
+from raftd.objects.state.containers import copy_containers
 from raftd.objects.state.link import ObjectRoute, Procedure
-from raftd.objects.state.private import copy_containers
 from raftd.objects.state.runner import listing_at, read_before_call, read_here
 from raftd.objects.state.views import RowView
 from raftwire.limits import KEY_BYTES_MAX

@@ -11,8 +11,8 @@ from typing import Any
 
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.state.base import Stateful, dict_of
+from raftd.objects.state.containers import copy_containers
 from raftd.objects.state.equality import are_equal
-from raftd.objects.state.private import copy_containers
 from raftd.objects.state.views import RowView, freeze
 from raftd.objects.state.visits import Saved
 

@@ -7,7 +7,6 @@ What serves the process is shared instead, and its changes are its own: callback
 files and connections.
 """
 
-import copy
 import dataclasses
 import enum
 import logging
@@ -54,7 +53,6 @@ _SETS: Final[dict[type, Any]] = {
     OrderedFrozenSet: OrderedFrozenSet,
 }
 _COLLECTIONS: Final = (defaultdict, OrderedDict, Counter, deque)
-_CONTAINERS: Final = (dict, list, set, bytearray, *_COLLECTIONS)
 SHARED_PACKAGES: Final = frozenset(
     "_asyncio _contextvars _queue _thread _weakrefset asyncio concurrent logging multiprocessing"  # noqa: SIM905
     " queue selectors socket ssl threading weakref zoneinfo"
@@ -305,6 +303,11 @@ def duplicate(
     if type(value) in _PLAIN:
         return value
     return _Copier(where, own, ordered, sharing).copy(value)
+
+
+def new_copier() -> Callable[[Any], Any]:
+    """Return a `duplicate` for readers, which copies each part once over all its calls."""
+    return _Copier("", lambda instance: instance, False).copy
 
 
 class _Copier:
@@ -616,56 +619,3 @@ def save(
     result = saver.copy(value)
     copies.update(saver._done)
     return result, saver.has_objects
-
-
-def copy_containers(value: Any, *, declared: bool = False) -> Any:
-    """Return a copy that shares no built-in container with ``value``.
-
-    Args:
-        declared: Copy tuples and declared classes too. Other objects are always shared.
-    """
-    return _copy_containers(value, declared, {}, False)
-
-
-def _needs_subclass(value: Any) -> bool:
-    """Return whether a copy would run the methods of a container's undeclared subclass."""
-    parts = reachable(value, inner_values).values() if type(value) in classes.BY_TYPE else [value]
-    # A stand-in has the ``__class__`` of its container.
-    kinds = (part.__class__ for part in parts if issubclass(type(part), _CONTAINERS))
-    return any(kind not in _CONTAINERS and kind not in classes.BY_TYPE for kind in kinds)
-
-
-def _copy_containers(
-    value: Any, declared: bool, done: dict[int, tuple[Any, Any]], in_deque: bool
-) -> Any:
-    # Such a copy may be wrong, and release 0.3.0 makes none inside a deque.
-    if type(value) in _PLAIN or (in_deque and _needs_subclass(value)):
-        return value
-    if declared and type(value) in classes.BY_TYPE:
-        return duplicate(value, "", lambda instance: instance, ordered=False)
-    if declared and type(value) is tuple:
-        return tuple([_copy_containers(item, declared, done, in_deque) for item in value])
-    if not isinstance(value, (dict, list, set, deque, bytearray)):
-        return value
-    if id(value) in done:
-        return done[id(value)][1]
-    # Another thread may change the value, so it is copied in one step, and not used after that.
-    is_ordered = type(value) is OrderedDict and not vars(value)
-    result: Any = value.copy() if is_ordered else copy.copy(value)
-    # But the constructor or ``append`` of a subclass may have dropped or moved items.
-    source: Any = result if type(value) in (dict, list, *_COLLECTIONS) else value
-    if declared:  # It may contain itself. Cluster version 2 copies as release 0.2.0 does.
-        done[id(value)] = value, result
-    if isinstance(value, dict):
-        for key, item in list(source.items()):
-            result[key] = _copy_containers(item, declared, done, in_deque)
-    elif isinstance(value, list):
-        result[:] = [_copy_containers(item, declared, done, in_deque) for item in source]
-    elif declared and isinstance(value, deque):
-        # Release 0.3.0 returns a deque with any items, and runs no further method of a subclass.
-        with suppress(Exception):
-            items = list(deque.__iter__(source))
-            items = [_copy_containers(item, declared, done, True) for item in items]
-            deque.clear(result)
-            deque.extend(result, items)
-    return result

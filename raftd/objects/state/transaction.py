@@ -25,6 +25,7 @@ from raftd.objects.state.base import (
     layout,
 )
 from raftd.objects.state.captured import Originals
+from raftd.objects.state.containers import copy_containers
 from raftd.objects.state.copies import ItemCopies
 from raftd.objects.state.lazy import Loan
 from raftd.objects.state.state import State
@@ -172,7 +173,7 @@ class ObjectTransaction:
             assign(instance, name, own[name])
         elif not applying.features.tracks_private:
             scope.borrowed[name] = own[name]
-            assign(instance, name, private.copy_containers(own[name]))
+            assign(instance, name, copy_containers(own[name]))
         elif not (name in scope.borrowed or name in scope.assigned):
             self._lend(instance, name, own[name])
 
