@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import inspect
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from typing import Any, Generic, Self, TypeVar, cast
 
+from raft._signature import signature_of
 from raft.eraftpb import Entry, Snapshot
 from raft.errors import Compacted, InvariantViolation, MessageRefused, Unavailable
 from raft.log_unstable import Unstable
@@ -19,7 +19,7 @@ StorageT = TypeVar("StorageT", bound=Storage)
 
 def _takes_context(store: Storage) -> bool:
     try:
-        parameters = inspect.signature(store.entries).parameters.values()
+        parameters = signature_of(store.entries, unwrap=True).parameters.values()
     except ValueError:  # A method of an extension module may have no signature.
         return False
     positional = [p for p in parameters if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]

@@ -8,12 +8,12 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
 
+from raft._signature import signature_of
 from raftd.objects.apply.machine import ObjectMachine, machine_of
 from raftd.objects.calling import delivery, watch
 from raftd.objects.calling.local import LocalLink, place_of
 from raftd.objects.format import codec, failures
 from raftd.objects.format.calls import ObjectCall, outcome
-from raftd.objects.format.signatures import signature_of
 from raftd.objects.state.base import Stateful
 from raftd.objects.state.state import State
 from raftd.state_machine.interface import ApplyContext, Reader, StateMachine

@@ -1,11 +1,11 @@
 """One state machine with its records: calls its methods and handles their failures."""
 
 import enum
-import inspect
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from raft._signature import signature_of
 from raftd.state_machine.interface import (
     ApplyContext,
     BufferedStateMachine,
@@ -185,7 +185,7 @@ def _finish_of(machine: StateMachine) -> Callable[[ApplyContext], None] | None:
     if found is StateMachine.finish or hasattr(found, "__wrapped__"):
         return None
     try:
-        inspect.signature(machine.finish).bind(None)
+        signature_of(machine.finish, unwrap=True).bind(None)
     except TypeError:
         return None
     return machine.finish

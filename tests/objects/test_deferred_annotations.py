@@ -4,7 +4,9 @@ import sys
 
 import pytest
 
+import raft
 from tests.objects.changes.cluster import Cluster, Program
+from tests.unit.raftd.state_machine.test_versioned_applying import Node, Notes, plain
 
 pytestmark = [
     pytest.mark.usefixtures("declared"),
@@ -53,3 +55,22 @@ def test_members_start_and_follow_a_changed_default(kind):
         node.start(Program(new), node.checkpoint())
         cluster.prepare(node)
         assert cluster.call(node, "add") == expected
+
+
+def test_the_hook_of_a_state_machine_runs():
+    finished = []
+
+    class Finishing(Notes):
+        def finish(self, context: Absent):  # noqa: F821
+            finished.append(context)
+
+    Node(Finishing()).apply(plain(b"a"))
+    assert finished
+
+
+def test_a_storage_is_accepted():
+    class Storage(raft.MemStorage):
+        def entries(self, low, high, max_size=None) -> list[Absent]:  # noqa: F821
+            return super().entries(low, high, max_size)
+
+    assert raft.RaftLog(Storage()).last_index() == 0

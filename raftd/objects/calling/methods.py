@@ -19,11 +19,12 @@ from typing import (
     overload,
 )
 
+from raft._signature import signature_of
 from raftd.objects.calling.local import place_of
 from raftd.objects.format.calls import MethodSpec, ObjectCall, join
 from raftd.objects.format.features import applying, using
 from raftd.objects.format.listing import Part
-from raftd.objects.format.signatures import mismatch, signature_of, signature_text
+from raftd.objects.format.signatures import mismatch, signature_text
 from raftd.objects.state.base import Place, Scope, Stateful, behind_proxy, in_call
 from raftd.objects.state.containers import copy_containers
 from raftd.objects.state.link import ObjectRoute, Procedure

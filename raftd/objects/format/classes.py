@@ -14,11 +14,11 @@ from functools import cached_property, partial
 from types import MemberDescriptorType, MethodType
 from typing import Any, Final, TypeVar, overload
 
+from raft._signature import signature_of
 from raftd.objects.format import pydantic_fields, schemas, standard_types
 from raftd.objects.format.features import ProbeRefused, converting, probing_defaults, run_factory
 from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.schemas import Part, Schema
-from raftd.objects.format.signatures import signature_of
 
 T = TypeVar("T")
 

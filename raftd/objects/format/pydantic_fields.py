@@ -10,9 +10,9 @@ from dataclasses import MISSING
 from functools import partial
 from typing import Any
 
+from raft._signature import signature_of
 from raftd.objects.format.features import ProbeRefused
 from raftd.objects.format.schemas import Part
-from raftd.objects.format.signatures import signature_of
 
 
 def config_of(kind: Any) -> Any:

@@ -1,11 +1,11 @@
 """The signatures of replicated methods, as members announce them to each other."""
 
-import inspect
-import sys
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from inspect import Parameter, Signature
 from typing import Any
+
+from raft._signature import signature_of
 
 
 class _Default:
@@ -13,15 +13,6 @@ class _Default:
 
     def __repr__(self) -> str:
         return ""
-
-
-def signature_of(function: Callable[..., Any], *, unwrap: bool = False) -> Signature:
-    """Return a function's signature. Its annotations may name classes that do not exist yet."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, follow_wrapped=unwrap, annotation_format=Format.STRING)
-    return inspect.signature(function, follow_wrapped=unwrap)
 
 
 def signature_text(function: Callable[..., Any]) -> str:
