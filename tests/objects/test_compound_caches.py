@@ -112,6 +112,29 @@ def test_all_short_sequences(pattern):
         caches.check(read, upkeep, 2)
 
 
+@pytest.mark.parametrize("in_class", caches.MEMBERS)
+@pytest.mark.parametrize("pattern", [name for name in caches.PATTERNS if "cursor" in name])
+@pytest.mark.usefixtures("declared")
+@pytest.mark.sample(3)
+def test_a_call_keeps_a_cursor_that_it_does_not_use(pattern, in_class):
+    read, (upkeep,) = caches.PATTERNS[pattern]
+    caches.check(read, upkeep, 2, in_class)
+
+
+@pytest.mark.usefixtures("declared")
+def test_a_call_resets_a_cache_through_vars():
+    read, _ = caches.PATTERNS["memo assigned"]
+    caches.check(read, "vars(self)['_memo'].clear()", 1, "_memo = None")
+
+
+@pytest.mark.parametrize("pattern", [name for name in caches.PATTERNS if "assigned" in name])
+@pytest.mark.usefixtures("declared")
+def test_a_class_with_its_own_getattribute_can_assign_a_cache(pattern):
+    read, upkeeps = caches.PATTERNS[pattern]
+    for upkeep in upkeeps:
+        caches.check(read, upkeep, 1, caches.OWN_LOOKUP)
+
+
 def test_a_linearizable_read_keeps_a_container_that_the_program_holds(member):
     one = member(Numbers, 4)
     one.root.assigned(0)

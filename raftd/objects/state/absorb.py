@@ -149,6 +149,8 @@ class _Collector:
         for name in scope.assigned:
             if name[0] == "_":
                 stale.append((path, name))
+        if "__dict__" in scope.fetched:  # It shows the attributes that were lent in advance.
+            scope.fetched.update(scope.borrowed)
         if scope.fetched or scope.assigned:
             self._transaction.used.append((path, scope.fetched, scope.assigned))
         if scope.sought or scope.removed:

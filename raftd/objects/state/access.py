@@ -231,13 +231,13 @@ class Watch:
         state = self._state
         with state.trace_lock:
             self._see(key)
-            if key not in state.untraced:
-                aids = state.read_aids.get(key) or state.read_aids.setdefault(key, Aids())
-                if aids.is_held is None:
-                    aids.is_held = _is_held(instance, key[1])
-                    aids.unsaved = Unsaved(private.present(instance, key[1])) or None
-                if aids.unsaved is not None:
-                    self._unsaved[key] = aids.unsaved
+            aids = state.read_aids.get(key) or state.read_aids.setdefault(key, Aids())
+            if aids.is_held is None and key not in state.untraced:
+                aids.is_held = _is_held(instance, key[1])
+            if aids.unsaved is None:  # Of the former value: a reset drops what reads have added.
+                aids.unsaved = Unsaved(state.untraced.get(key, private.present(instance, key[1])))
+            if aids.unsaved:
+                self._unsaved[key] = aids.unsaved
             self._save_aliases(key)
             # An assignment by the program removes the former value without this lock.
             if self._hides(key) and (before := state.untraced.get(key)) is not None:
@@ -316,6 +316,9 @@ class Watch:
     def _hides(self, key: Attribute) -> bool:
         if key not in self._state.untraced or key in self._used:
             return False
+        kind: Any = type(self._state.objects.get(key[0]))
+        if kind.__getattribute__ is not get_attribute:
+            return False  # Its reads bypass `get`, and would miss their own assignments.
         trace = self._state.traces.get(key)
         if trace is not None and trace not in self._traces:
             self._traces.add(trace)
@@ -504,6 +507,8 @@ def around(hook: Callable[[Any, str], Any]) -> Callable[[Any, str], Any]:
             row, copy = scope.state.row_of(scope.path, name), _working_copy(instance)
             if copy is not None and (name in copy._raftd.assigned or (row and row[:1] != b"@")):
                 return get_attribute(instance, name)  # It runs the hook on the working copy.
+        if type(scope) is Scope:
+            scope.fetched.add(name)
         value = hook(instance, name)
         return _readable(scope, name, value) if type(scope) is Scope and scope.unreadable else value
 
@@ -647,7 +652,7 @@ def _warn_of_unsaved(where: str, names: str) -> None:
     _log.warning(
         "an object in %s has changed and cannot be reset, so linearizable reads see what a"
         " read-only method has done to %s, and a snapshot does not reset it; if that object is part"
-        " of the same cache, name all of them in local= of the class, otherwise only the object",
+        " of the same cache, replace it by a list or a dict, otherwise name it in local=",
         where,
         names,
     )

@@ -161,7 +161,6 @@ class ObjectTransaction:
     def _borrow(self, instance: Stateful, scope: Scope, original: Stateful, name: str) -> None:
         own = attributes_of(original)
         if (untraced := self.state.untraced.get((scope.path, name))) is not None:
-            self.stale.append((scope.path, name))
             own = {name: untraced[0]} if untraced else {}
         if name[:1] != "_" or name not in own or self.row_of(scope.path, name) is not None:
             return

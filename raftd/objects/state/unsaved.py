@@ -14,7 +14,7 @@ from queue import Queue
 from types import BuiltinMethodType, MethodType, MethodWrapperType
 from typing import Any, Final
 
-from raftd.objects.format import classes
+from raftd.objects.format import classes, standard_types
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.state.private import is_data, is_watched, slot_values
 
@@ -53,10 +53,13 @@ def _can_change(kind: Any) -> bool:
 
 
 def _outline(values: list[Any]) -> list[Any]:
-    return [
-        part if is_scalar(part) else (id(part), [base.__len__(part) for base in _bases(part)])
-        for part in _outermost(values, _can_change)
-    ]
+    return [part if is_scalar(part) else _mark(part) for part in _outermost(values, _can_change)]
+
+
+def _mark(part: Any) -> tuple[Any, ...]:
+    if type(part) in standard_types.BY_TYPE or issubclass(type(part), _CONSTANT):
+        return id(part), None, part  # It is held, or its successor might get the same id.
+    return id(part), [base.__len__(part) for base in _bases(part)]
 
 
 def _outermost(values: list[Any], enters: Callable[[Any], bool]) -> list[Any]:

@@ -7,11 +7,11 @@ from raftd.objects.state.runner import run_read
 from tests.objects.changes.cluster import Cluster, Wrong
 
 _SOURCE = """
-import collections, queue, raftd
+import collections, decimal, queue, raftd
 
 class Index:
     def __init__(self):
-        self.all = []
+        self.all, self.count = [], decimal.Decimal(0)
 
 class Recent(dict):
     def __init__(self):
@@ -24,6 +24,9 @@ class Root(raftd.Replicated):
         self._memo = collections.OrderedDict()
         self._done, self._index, self._recent = 0, Index(), Recent()
         self._order = queue.Queue()
+        self._both = dict(done=1, index=Index())
+
+    {member}
 
     def find(self, k):
 {read}
@@ -122,6 +125,21 @@ PATTERNS = {
         "self._ok, self._done = True, len(self.all); return self._index.all[k:]",
         ("self._ok = False",),
     ),
+    "cursor and a list": (
+        "self._list.extend(self.all[self._done:]); self._done = len(self.all)\n"
+        "return self._list[k:]",
+        ("pass",),
+    ),
+    "cursor and an undeclared index in one dict": (
+        "both = self._both; both['index'].all += self.all[both['done']:]\n"
+        "both.update(done=len(self.all), is_used=True); return [0, *both['index'].all][k:]",
+        ("pass",),
+    ),
+    "cursor and an undeclared sum": (
+        "for _ in self.all[self._done:]: self._index.count += 1\n"
+        "self._done = len(self.all); return [*range(k, int(self._index.count))]",
+        ("pass",),
+    ),
     "memo beside a constant object": (
         "return self._memo.setdefault(k, self.all[k:] + self._index.all)",
         _ON_MEMO,
@@ -129,6 +147,9 @@ PATTERNS = {
     "LRU of a dict and a queue": (_WITH_QUEUE.format("self._memo", "self._order"), ("pass",)),
     "LRU with a queue inside": (_WITH_QUEUE.format("self._recent", "memo.order"), ("pass",)),
 }
+# With these in its class, each call gets the attributes in advance.
+MEMBERS = ("_done, _key = 0, None", "def __getattr__(self, name): raise AttributeError(name)")
+OWN_LOOKUP = "def __getattribute__(self, name): return object.__getattribute__(self, name)"
 _READS = ("plain 9", "plain 0", "linearizable 9", "linearizable 0")
 _STEPS = (*_READS, "call", "restart", "snapshot")
 
@@ -139,10 +160,10 @@ def _answer(node, way, k):
     return node.root.getter if way == "getter" else node.root.read(k)
 
 
-def check(read, upkeep, length):
+def check(read, upkeep, length, member=""):
     """Try all sequences of this length, before and after a call has stored parts of the cache."""
     read, upkeep = (textwrap.indent(each, " " * 8) for each in (read, upkeep))
-    cluster = Cluster(_SOURCE.format(read=read, upkeep=upkeep))
+    cluster = Cluster(_SOURCE.format(read=read, upkeep=upkeep, member=member))
     node = cluster.nodes[0]
     disks, digests = [node.checkpoint()], [node.digest]  # Of a member that is never read.
     for n in range(1, length + 2):
@@ -171,3 +192,5 @@ def trials(length=3):
     for name, (read, upkeeps) in PATTERNS.items():
         for upkeep in upkeeps:
             yield f"cache, {name}: {upkeep}", check, (read, upkeep, length)
+            for member in MEMBERS:
+                yield f"cache, {name}: {upkeep}; {member}", check, (read, upkeep, 2, member)
