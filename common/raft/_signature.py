@@ -3,6 +3,7 @@
 import inspect
 import sys
 from collections.abc import Callable
+from functools import partial
 from inspect import Signature
 from typing import Any
 
@@ -12,5 +13,9 @@ def signature_of(function: Callable[..., Any], *, unwrap: bool = False) -> Signa
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
-        return inspect.signature(function, follow_wrapped=unwrap, annotation_format=Format.STRING)
+        read = partial(inspect.signature, function, follow_wrapped=unwrap)
+        try:
+            return read(annotation_format=Format.STRING)
+        except Exception:  # Some, such as ``Field(**limits)``, work only with the real values.
+            return read(annotation_format=Format.FORWARDREF)
     return inspect.signature(function, follow_wrapped=unwrap)

@@ -16,8 +16,8 @@ pytestmark = [
 PROGRAM = """
 import functools, pydantic, raftd
 from dataclasses import dataclass, field
-from typing import NamedTuple
-DEFAULT = {}
+from typing import Annotated, NamedTuple
+DEFAULT, LIMITS = {}, dict(gt=0)
 def make() -> Absent[int]: return DEFAULT
 @raftd.storable
 @dataclass
@@ -36,7 +36,10 @@ class Root(raftd.Replicated):
 PLAIN = "@dataclass\nclass Item:\n n: Absent = "
 MODEL = "class Item(pydantic.BaseModel):\n parent: Item | None = None\n n: object = pydantic.Field"
 FACTORIES = ["make", "functools.cache(make)", "functools.partial(make)", "Inner"]
+COMPUTED = ["Annotated[int, pydantic.Field(**LIMITS)]", "Annotated[Absent, ' '.join(LIMITS)]"]
 CLASSES = {
+    **{f"tuple {each}": f"class Item(NamedTuple):\n n: {each} = DEFAULT" for each in COMPUTED},
+    **{f"dataclass {each}": f"@dataclass\nclass Item:\n n: {each} = DEFAULT" for each in COMPUTED},
     "named tuple": "class Item(NamedTuple):\n n: Absent | int = DEFAULT",
     "dataclass": PLAIN + "DEFAULT",
     "slots": "@dataclass(slots=True)\nclass Item:\n n: absent.Number = DEFAULT",
