@@ -132,6 +132,7 @@ RULES = {
             "raftwire.async_lock",
             "raftwire._locks._async_keeper",
             "raftwire._transport._link",
+            "raftwire._transport._selector",
             "raftwire._transport._pool",
         ),
     ),

@@ -15,6 +15,7 @@ from weakref import ref
 from raftwire._transport._attempts import Failover, abandoned, not_greeted, not_taken
 from raftwire._transport._channel import Channel
 from raftwire._transport._socket import (
+    NO_SIGPIPE,
     RECEIVE_BYTES,
     Address,
     cannot_connect,
@@ -35,9 +36,6 @@ _WRITE_SLICE_S: Final = 0.02
 
 _WRITE_POLL_S: Final = 0.001
 """A greenlet polls instead: its wait in ``send`` could end in a child, which would then write."""
-
-_NO_SIGPIPE: Final = int(getattr(socket, "MSG_NOSIGNAL", 0))
-"""Python ignores the signal, but a program may have restored its default action."""
 
 _connections: Final[set[ref[Connection]]] = set()
 """Not a WeakSet: its callback is in Python, and would swallow an interrupt."""
@@ -137,7 +135,7 @@ class Connection:
                 if seconds != self._timeout:
                     sock.settimeout(seconds)
                 self._timeout, seconds = seconds, 0.0 if polls else _WRITE_SLICE_S
-                view = view[sock.send(view, _NO_SIGPIPE) :]
+                view = view[sock.send(view, NO_SIGPIPE) :]
             except OSError as error:
                 raise_if_interrupt(error, due, sock.send)
                 if not _is_wait_over(error):

@@ -8,12 +8,13 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from os import getpid, readv, urandom
+from os import getpid, read
 from time import monotonic
 from typing import Any, Final, Literal, cast
 
 from raftwire._transport._attempts import Failover, not_greeted, not_taken
 from raftwire._transport._channel import Channel
+from raftwire._transport._selector import SelectorTransport
 from raftwire._transport._socket import (
     RECEIVE_BYTES,
     cannot_connect,
@@ -40,9 +41,6 @@ _DIAL_MAX_S: Final = 30.0
 _INBOX_MAX: Final = 256
 _SMALL_ANSWER_BYTES: Final = 16 * 1024
 """A stream on a shared link is interrupted at this many unread responses, or at a larger one."""
-
-_BLANK: Final = urandom(16) * (RECEIVE_BYTES // 16)
-"""The contents of a new receive buffer. They are random, so that a read leaves a trace in it."""
 
 LATE: Final = "late"
 
@@ -86,7 +84,7 @@ async def wait_on(future: asyncio.Future[Any], seconds: float, waits: Waits) -> 
         waits.wakers.discard(wake)
 
 
-class AsyncConnection(asyncio.BufferedProtocol):
+class AsyncConnection(asyncio.Protocol):
     """One connection: writes frames, and passes responses to the requests that wait for them."""
 
     def __init__(
@@ -116,8 +114,6 @@ class AsyncConnection(asyncio.BufferedProtocol):
         # One timer for all waiters.
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = inf
-        self._buffer: bytearray | None = None  # From a read until its responses are passed on.
-        self._has_lost_bytes = False
         self._flush_due = False
         self._is_checked = False  # By `has_ended`, since the last flush.
         # When the connection setup last made progress; 0: it has not begun.
@@ -132,10 +128,12 @@ class AsyncConnection(asyncio.BufferedProtocol):
         endpoint, url = self.channel.endpoint, self.channel.url
         self._progress_at = monotonic()
         try:
-            if url is None:
-                await self.loop.create_unix_connection(lambda: self, sock=connect(endpoint))
+            sock = connect(endpoint) if url is None else await self._dial_tcp(url, unproven)
+            if isinstance(self.loop, asyncio.SelectorEventLoop):
+                SelectorTransport(sock, self).start()
+            elif url is None:
+                await self.loop.create_unix_connection(lambda: self, sock=sock)
             else:
-                sock = await self._dial_tcp(url, unproven)
                 await self.loop.create_connection(lambda: self, sock=sock)
         except AdminError as error:
             self._unreachable = error
@@ -175,7 +173,7 @@ class AsyncConnection(asyncio.BufferedProtocol):
         # Not every event loop's transports are subclasses of asyncio's: uvloop's are not.
         self._transport = cast(asyncio.Transport, transport)
         if self.channel.closed:
-            transport.close()
+            self._transport.abort()
         self.resume_writing()
 
     async def prepare(
@@ -239,8 +237,12 @@ class AsyncConnection(asyncio.BufferedProtocol):
     def flush(self) -> None:
         self._flush_due = self._is_checked = False
         transport = self._transport
-        if transport and not transport.is_closing() and (data := self.channel.outgoing()):
-            transport.write(data)
+        try:
+            if transport and not transport.is_closing() and (data := self.channel.outgoing()):
+                transport.write(data)
+        except BaseException:  # An interrupt: requests or TLS records may be lost.
+            self.close()
+            raise
 
     def subscribe(
         self, request: Request, seconds: float | None, *, no_forward: bool = False
@@ -283,22 +285,11 @@ class AsyncConnection(asyncio.BufferedProtocol):
     def forget(self, request_id: int) -> None:
         self._waiters.pop(request_id, None)
 
-    def get_buffer(self, sizehint: int) -> bytearray:
-        # After a KeyboardInterrupt between its read and `buffer_updated`, asyncio just reads on.
-        if self._buffer is not None and self._buffer != _BLANK:
-            self._has_lost_bytes = True
-        self._buffer = bytearray(_BLANK)
-        return self._buffer
-
-    def buffer_updated(self, nbytes: int) -> None:
-        if self._has_lost_bytes:
-            self.close()
-            return
-        assert self._buffer is not None
+    def data_received(self, data: bytes) -> None:
         channel = self.channel
         was_preparing = channel.is_preparing
         try:
-            for response in channel.incoming(bytes(self._buffer[:nbytes])):
+            for response in channel.incoming(data):
                 found = self._waiters.pop(response.id, None)
                 if found is not None and not found[0].done():
                     found[0].set_result(response)
@@ -308,7 +299,6 @@ class AsyncConnection(asyncio.BufferedProtocol):
             channel.forget_refusal()
             self.close()
             raise
-        self._buffer = None
         if channel.closed:
             self.close()
         elif was_preparing:
@@ -371,10 +361,8 @@ class AsyncConnection(asyncio.BufferedProtocol):
             self._draining = True
             with suppress(OSError):
                 descriptor = self._transport.get_extra_info("socket").fileno()
-                while not self.channel.closed and (
-                    size := readv(descriptor, [self.get_buffer(-1)])
-                ):
-                    self.buffer_updated(size)
+                while not self.channel.closed and (data := read(descriptor, RECEIVE_BYTES)):
+                    self.data_received(data)
         self.close()
 
     def has_ended(self) -> bool:

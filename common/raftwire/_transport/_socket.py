@@ -22,6 +22,9 @@ from raftwire.limits import SOCKET_PATH_BYTES_MAX
 RECEIVE_BYTES: Final = 64 * 1024
 """Each ``recv`` allocates this much. From 128 KiB on, malloc needs three system calls for that."""
 
+NO_SIGPIPE: Final = int(getattr(socket, "MSG_NOSIGNAL", 0))
+"""Python ignores the signal, but a program may have restored its default action."""
+
 _UNPROVEN_CONNECT_S: Final = 0.3
 """How long to wait for an advertised address that never worked: it may be behind a firewall."""
 

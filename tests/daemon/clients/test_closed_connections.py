@@ -184,11 +184,11 @@ def test_a_response_is_read_after_a_failed_send(cluster):
     asyncio.run(program())
 
 
-def interrupt_next_read(loop):
-    """Run the loop until a KeyboardInterrupt that comes just after it has read from a socket."""
+def interrupt_after(call, loop):
+    """Run the loop until a KeyboardInterrupt that comes just after a ``recv`` or ``send``."""
 
     def interrupt(frame, event, function):
-        if event == "c_return" and function.__name__.startswith("recv"):
+        if event == "c_return" and function.__name__.startswith(call):
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):  # noqa: PT012
@@ -209,8 +209,48 @@ def test_a_watch_skips_no_event_that_the_loop_drops_at_an_interrupt(cluster):
         other.kv.put("watched", "1")
         assert runner.run(values.get()) == b"1"
         other.kv.put("watched", "2")
-        interrupt_next_read(loop)
-        other.kv.put("watched", "3")
-        assert runner.run(values.get()) == b"2"
+        interrupt_after("recv", loop)
+        assert runner.run(asyncio.wait_for(values.get(), DEADLINE)) == b"2"
         watching.cancel()
+        runner.run(client.aclose())
+
+
+def test_an_interrupt_after_a_deferred_send_repeats_no_write(cluster):
+    async def fill_the_socket():
+        await client.kv.put("k", "")
+        link = client._pool().link(str(cluster[1].socket), time.monotonic())
+        space = select.poll()
+        space.register(link._transport.get_extra_info("socket"), select.POLLOUT)
+        cluster[1].signal(signal.SIGSTOP)
+        while space.poll(0):
+            puts.append(await send_put(client, f"deferred/{len(puts)}"))
+        for _ in range(4 * len(puts)):  # Linux reports no space from a quarter of the buffer on.
+            puts.append(await send_put(client, f"deferred/{len(puts)}"))
+
+    with asyncio.Runner() as runner, cluster.client(timeout=DEADLINE) as other:
+        client, puts = AsyncClient(str(cluster[1].socket), timeout=DEADLINE), []
+        runner.run(fill_the_socket())
+        cluster[1].signal(signal.SIGCONT)
+        interrupt_after("send", runner.get_loop())
+        runner.run(asyncio.wait(puts))
+        runner.run(client.kv.put("k", ""))
+        runner.run(client.aclose())
+        assert {put.exception().outcome for put in puts if put.exception()} <= {Outcome.UNKNOWN}
+        assert {each.version for each in other.kv.range("deferred/")} == {1}
+
+
+def test_an_interrupt_after_a_partial_send_spoils_no_other_write(cluster):
+    first, second = b"1" * 500_000, b"2" * 500_000
+    with asyncio.Runner() as runner:
+        loop, client = runner.get_loop(), AsyncClient(str(cluster[1].socket), timeout=DEADLINE)
+        runner.run(client.kv.put("k", ""))
+        cut = loop.create_task(client.propose(kv.put("cut", first)))
+        interrupt_after("send", loop)
+        following = loop.create_task(client.kv.put("following", second))
+        runner.run(asyncio.wait([cut]))
+        with cluster.client(timeout=DEADLINE) as other:
+            stored = other.kv.get("cut")
+        assert stored is None or set(stored.value) == set(first)
+        assert cut.exception().outcome is Outcome.UNKNOWN
+        loop.run_until_complete(following)
         runner.run(client.aclose())
