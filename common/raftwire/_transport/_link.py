@@ -290,7 +290,7 @@ class AsyncConnection(asyncio.Protocol):
         was_preparing = channel.is_preparing
         try:
             for response in channel.incoming(data):
-                found = self._waiters.pop(response.id, None)
+                found = self._waiters.get(response.id)  # Kept, for `close` after an interrupt.
                 if found is not None and not found[0].done():
                     found[0].set_result(response)
                 elif (inbox := self.inboxes.get(response.id)) is not None:

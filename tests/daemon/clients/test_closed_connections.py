@@ -254,3 +254,20 @@ def test_an_interrupt_after_a_partial_send_spoils_no_other_write(cluster):
         assert cut.exception().outcome is Outcome.UNKNOWN
         loop.run_until_complete(following)
         runner.run(client.aclose())
+
+
+def test_a_call_ends_if_an_interrupt_comes_before_it_gets_its_response(cluster):
+    def interrupt(frame, event, function):
+        where = event, frame.f_code.co_name
+        if where == ("c_return", "data_received") and function.__name__ == "done":
+            raise InterruptedError
+
+    async def program():
+        async with AsyncClient(str(cluster[1].socket), timeout=DEADLINE) as client:
+            await client.kv.put("k", "")
+            put = await send_put(client, "orphan")
+            sys.setprofile(interrupt)
+            with pytest.raises(AdminError, match="CONNECTION_LOST_UNKNOWN"):
+                await asyncio.wait_for(put, DEADLINE)
+
+    asyncio.run(program())
