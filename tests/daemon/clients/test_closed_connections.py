@@ -10,7 +10,6 @@ from contextlib import suppress
 import pytest
 
 from raftwire import AdminError, AsyncClient, Client, admin, kv
-from raftwire._transport._attempts import GRACE_S
 from raftwire.errors import Outcome
 from tests.harness.loops import run_in_uvloop
 from tests.harness.processes import DEADLINE, wait_for
@@ -62,6 +61,14 @@ async def send_put(client, key, **options):
     return task
 
 
+def block_until_overdue(client):
+    """Keep the loop from running until its next turn will time out the only request."""
+    (link,) = client._pool()._shared.values()
+    ((_, deadline, _, _, patience),) = link._waiters.values()
+    due = max(link.channel.extended(deadline, patience), link._timer.when())
+    wait_for("the request's timer", lambda: link.loop.time() > due)
+
+
 async def check_applied_once(client, task, key):
     (result,) = await asyncio.gather(task, return_exceptions=True)
     assert not isinstance(result, AdminError) or result.outcome is Outcome.UNKNOWN
@@ -74,7 +81,7 @@ def test_a_write_that_is_answered_just_after_its_timeout_has_an_unknown_outcome(
             await client.kv.put("k", "")
             cluster[1].signal(signal.SIGSTOP)
             late = await send_put(client, "late", timeout=0.5)
-            time.sleep(0.6 + GRACE_S)  # noqa: ASYNC251
+            block_until_overdue(client)
             await asyncio.sleep(0)
             await asyncio.sleep(0)  # The timer has run, and the task is next.
             cluster[1].signal(signal.SIGCONT)
@@ -135,7 +142,7 @@ def test_a_late_response_that_is_read_after_a_failed_send_leaves_the_outcome_unk
             await client.kv.put("k", "")
             late = await send_put(client, "drained", timeout=0.5)
             stop_once_applied(cluster, "drained")
-            time.sleep(0.6 + GRACE_S)  # noqa: ASYNC251
+            block_until_overdue(client)
             # They take several sends in the turn of the timer, and the second fails.
             await asyncio.gather(*(client.kv.get("k") for _ in range(200)))
             await check_applied_once(client, late, "drained")
