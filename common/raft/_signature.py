@@ -5,6 +5,7 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from inspect import Signature
+from types import FunctionType, MethodType
 from typing import Any
 
 
@@ -13,9 +14,22 @@ def signature_of(function: Callable[..., Any], *, unwrap: bool = False) -> Signa
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
-        read = partial(inspect.signature, function, follow_wrapped=unwrap)
+        read = partial(inspect.signature, follow_wrapped=unwrap)
         try:
-            return read(annotation_format=Format.STRING)
+            return read(function, annotation_format=Format.STRING)
         except Exception:  # Some, such as ``Field(**limits)``, work only with the real values.
-            return read(annotation_format=Format.FORWARDREF)
+            return read(_unannotated(function, unwrap), annotation_format=Format.FORWARDREF)
     return inspect.signature(function, follow_wrapped=unwrap)
+
+
+def _unannotated(function: Any, unwrap: bool) -> Any:
+    """Copy a function without its annotations, since ``"Node" | None`` raises in every format."""
+    if isinstance(function, MethodType):
+        return MethodType(_unannotated(function.__func__, unwrap), function.__self__)
+    if unwrap and hasattr(function, "__wrapped__"):
+        return _unannotated(function.__wrapped__, unwrap)
+    if not isinstance(function, FunctionType):
+        return function
+    bare = FunctionType(function.__code__, {}, None, function.__defaults__, function.__closure__)
+    bare.__kwdefaults__ = function.__kwdefaults__
+    return bare

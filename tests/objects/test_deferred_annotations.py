@@ -37,7 +37,10 @@ PLAIN = "@dataclass\nclass Item:\n n: Absent = "
 MODEL = "class Item(pydantic.BaseModel):\n parent: Item | None = None\n n: object = pydantic.Field"
 FACTORIES = ["make", "functools.cache(make)", "functools.partial(make)", "Inner"]
 COMPUTED = ["Annotated[int, pydantic.Field(**LIMITS)]", "Annotated[Absent, ' '.join(LIMITS)]"]
+FAILING = ["'Item' | None", "Annotated[int, pydantic.Field(**ABSENT)]"]
+OWN = PLAIN + "DEFAULT\n def __init__(self, {}n: {} = DEFAULT): self.n = n"
 CLASSES = {
+    **{f"own {star}{each}": OWN.format(star, each) for each in FAILING for star in ("", "*, ")},
     **{f"tuple {each}": f"class Item(NamedTuple):\n n: {each} = DEFAULT" for each in COMPUTED},
     **{f"dataclass {each}": f"@dataclass\nclass Item:\n n: {each} = DEFAULT" for each in COMPUTED},
     "named tuple": "class Item(NamedTuple):\n n: Absent | int = DEFAULT",
