@@ -6,6 +6,7 @@ import pytest
 from sortedcontainers import SortedList
 
 import raftd
+from raftd.objects.state import advice
 from raftd.objects.state.publish import restore
 from raftd.objects.state.runner import run_read
 from tests.objects.changes import caches
@@ -117,7 +118,7 @@ def test_all_short_sequences(pattern):
 @pytest.mark.usefixtures("declared")
 @pytest.mark.sample(3)
 def test_a_call_keeps_a_cursor_that_it_does_not_use(pattern, in_class):
-    read, (upkeep,) = caches.PATTERNS[pattern]
+    read, (upkeep, *_) = caches.PATTERNS[pattern]
     caches.check(read, upkeep, 2, in_class)
 
 
@@ -133,6 +134,29 @@ def test_a_class_with_its_own_getattribute_can_assign_a_cache(pattern):
     read, upkeeps = caches.PATTERNS[pattern]
     for upkeep in upkeeps:
         caches.check(read, upkeep, 1, caches.OWN_LOOKUP)
+
+
+@pytest.mark.usefixtures("declared")
+def test_a_snapshot_resets_a_memo_behind_an_inherited_getattribute():
+    read, upkeeps = caches.PATTERNS["memo in place"]
+    without = "call", "restart", "linearizable 0", "linearizable 9"
+    caches.check(read, upkeeps[1], 3, caches.INHERITED_LOOKUP, without)
+
+
+@pytest.mark.parametrize("in_class", caches.ASSIGNMENTS)
+@pytest.mark.usefixtures("declared")
+def test_a_call_resets_a_cache_through_its_own_setattr(in_class):
+    read, upkeeps = caches.PATTERNS["memo in place"]
+    caches.check(read, upkeeps[0], 2, in_class)
+
+
+@pytest.mark.parametrize("pattern", ["cursor and a list", "flag and value in place"])
+@pytest.mark.usefixtures("declared")
+def test_reads_see_the_whole_cache_if_setattr_bypasses_the_guard(pattern, caplog):
+    advice.warn_of_bypass.cache_clear()
+    read, upkeeps = caches.PATTERNS[pattern]
+    caches.check(read, upkeeps[0], 2, caches.OWN_ASSIGNMENT, without=["snapshot"])
+    assert "keep all parts in one dict" in caplog.text
 
 
 def test_a_linearizable_read_keeps_a_container_that_the_program_holds(member):

@@ -43,7 +43,7 @@ def test_an_item_is_replaced(name, reference):
 
 
 def test_a_set_that_only_the_object_holds_is_not_compared(monkeypatch):
-    monkeypatch.setattr("raftd.objects.state.access._warn_of_cost", pytest.fail)
+    monkeypatch.setattr("raftd.objects.state.advice.warn_of_cost", pytest.fail)
     state = Node(Program(_SOURCE), CLUSTER_VERSION).machine.state
     assert [run_read(state, "read", ["_own"], {}) for _ in range(2)] == [[1], [1]]
 

@@ -8,13 +8,12 @@ too, or the read has also changed something that cannot be hidden.
 """
 
 import inspect
-import logging
 import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import lru_cache, partial, wraps
+from functools import partial, wraps
 from typing import Any, Final
 
 from raftd.objects.format.calls import join
@@ -22,7 +21,7 @@ from raftd.objects.format.codec import is_scalar
 from raftd.objects.format.features import applying, refuse_probe, using
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.tables import DICT, LIST, OBJECT
-from raftd.objects.state import aliases, caches, private, publish, representers
+from raftd.objects.state import advice, aliases, caches, private, publish, representers
 from raftd.objects.state.attributes import Attributes
 from raftd.objects.state.base import (
     BUILT_IN,
@@ -56,7 +55,6 @@ from raftd.objects.state.visits import (
 _Fetch = Callable[[Stateful, str], Any]
 
 _own = object.__getattribute__
-_log = logging.getLogger("raftd")
 
 
 class _Current(threading.local):
@@ -75,6 +73,7 @@ class Watch:
     """
 
     __slots__ = (
+        "_bypassed",
         "_groups",
         "_hidden",
         "_is_fresh",
@@ -94,6 +93,7 @@ class Watch:
         self._setter = setter
         self._used: dict[Attribute, Stateful] = {}  # Those that had no trace before.
         self._seen: set[Attribute] = set()  # All private ones that it has used.
+        self._bypassed: set[Attribute] = set()  # Assigned by a hook that does not call ours.
         self._traces: set[Trace] = set()
         self._visits: dict[Attribute, Visit] = {}
         self._unsaved: dict[Attribute, Unsaved] = {}
@@ -136,7 +136,7 @@ class Watch:
         changed, hidden_visits = set(), {}
         for key, visit in self._visits.items():
             if visit.is_costly and key in self._used:
-                _warn_of_cost(_where(state, *key))
+                advice.warn_of_cost(_where(state, *key))
             if not (paths := visit.end()):
                 continue
             changed.add(key)
@@ -155,15 +155,15 @@ class Watch:
             after = private.present(instance, key[1])
             if (is_same := are_equal(before, after)) or _serves_process(state, before, after):
                 if not is_same:
-                    _warn_of_trace(_where(state, *key))
+                    advice.warn_of_trace(_where(state, *key))
                 if not (is_same and self._hand_over(instance, key)):
                     state.untraced.pop(key, None)
                 changed.discard(key)
             elif self._setter:
                 changed.add(key)
-                _warn_of_setter(_where(state, key[0], self._setter), key[1])
+                advice.warn_of_setter(_where(state, key[0], self._setter), key[1])
             else:
-                _warn_of_read(_where(state, *key))
+                advice.warn_of_read(_where(state, *key))
         for key in changed.intersection(self._groups):
             for (holder, alias), saved in self._groups[key].items():
                 holder.untraced[alias] = (saved.copy,)
@@ -172,10 +172,12 @@ class Watch:
                 holder.read_aids.pop(alias, None)
                 holder.aliases.pop(alias, None)
         if (len(self._seen) > 1 or self._unsaved) and not self._setter:
+            unhidden = self._tied_to_bypassed() if self._bypassed else []
             caches.note_parts(state, self._seen)
             tied = self._tied_to_unsaved() if self._unsaved else []
             if self._is_fresh:
-                self._keep_whole(is_tied=bool(tied))
+                self._keep_whole(is_tied=bool(tied or unhidden))
+            state.unhidden.update(unhidden)
             for key in tied:
                 state.traces[key] = Trace(None, [], is_shared=True)
         for key, visit in hidden_visits.items():
@@ -196,8 +198,19 @@ class Watch:
         filled = [key for key in keys if not ((trace := state.traces.get(key)) and trace.is_shared)]
         changed = filled and [key for key, each in self._unsaved.items() if each.take_change()]
         for key in changed:
-            _warn_of_unsaved(_where(state, *key), ", ".join(sorted(name for _, name in filled)))
+            advice.warn_of_unsaved(
+                _where(state, *key), ", ".join(sorted(name for _, name in filled))
+            )
         return filled if changed else []
+
+    def _tied_to_bypassed(self) -> list[Attribute]:
+        """Return the filled attributes that all reads must see, since they see an assigned one."""
+        state = self._state
+        filled = [key for key in self._seen - state.from_setters if key in state.untraced]
+        if filled or self._seen & state.handed_out:
+            for key in self._bypassed - state.handed_out:
+                advice.warn_of_bypass(_where(state, *key))
+        return filled
 
     def _keep_whole(self, *, is_tied: bool) -> None:
         """Let plain reads see the whole cache of a linearizable read, if they see a part of it."""
@@ -316,14 +329,16 @@ class Watch:
     def _hides(self, key: Attribute) -> bool:
         if key not in self._state.untraced or key in self._used:
             return False
-        kind: Any = type(self._state.objects.get(key[0]))
-        if kind.__getattribute__ is not get_attribute:
-            return False  # Its reads bypass `get`, and would miss their own assignments.
         trace = self._state.traces.get(key)
         if trace is not None and trace not in self._traces:
             self._traces.add(trace)
             caches.is_shared(self._state, key, self)
-        return self._is_fresh and not (trace and trace.is_shared)
+        kind: Any = type(self._state.objects.get(key[0]))
+        if kind.__getattribute__ is not get_attribute:
+            return False  # Its reads may bypass `get`, and would miss their own assignments.
+        return (
+            self._is_fresh and not (trace and trace.is_shared) and key not in self._state.unhidden
+        )
 
 
 class GetterLock:
@@ -579,9 +594,26 @@ def _around_assignment(kind: Any, hook: str) -> Callable[..., None]:
         if kwargs or not (applying.version and _assign_in_call(type(instance), instance, *args)):
             original = own.__get__(instance) if own else getattr(super(kind, instance), hook)
             original(*args, **kwargs)
+            if args:
+                _note_hook(instance, args[0])
 
     vars(assign)["_raftd_wrapper"] = assign
     return assign
+
+
+def _note_hook(instance: Stateful, name: str) -> None:
+    """Note a change by the program's own hook, which may have used that of ``object``."""
+    place = _own(instance, "_raftd")
+    if type(place) is Scope:
+        place.fetched.add(name)  # In `Scope.assigned`, it would be stored even if it is equal.
+        if name[:1] == "_" and applying.transaction is not None:
+            applying.transaction.stale.append((place.path, name))
+    elif type(place) is Place:
+        state, key = place.state, (place.path, name)
+        watch = _watch_of(instance, state, key)
+        if watch and key not in state.untraced and key not in state.handed_out:
+            watch._see(key)
+            watch._bypassed.add(key)
 
 
 def _assign_in_call(kind: Any, instance: Stateful, name: str, *value: Any) -> bool:
@@ -627,53 +659,3 @@ def _note_use_by_callback(
         private.warn_if_guessed(_where(state, *key), type(value))
     else:
         private.warn_of_guess(_where(state, *key), "is used by a callback")
-
-
-@lru_cache(1024)
-def _warn_of_cost(where: str) -> None:
-    _log.warning(
-        "each read-only method that uses %s compares a large object in it, to notice a change; if"
-        " no replicated method changes it, name it in local= of the class",
-        where,
-    )
-
-
-@lru_cache(1024)
-def _warn_of_read(where: str) -> None:
-    _log.warning(
-        "%s has changed during a read-only method, so calls and linearizable reads may get its"
-        " former value; unless it is a cache of stored data, name it in local= of the class",
-        where,
-    )
-
-
-@lru_cache(1024)
-def _warn_of_unsaved(where: str, names: str) -> None:
-    _log.warning(
-        "an object in %s has changed and cannot be reset, so linearizable reads see what a"
-        " read-only method has done to %s, and a snapshot does not reset it; if that object is part"
-        " of the same cache, replace it by a list or a dict, otherwise name it in local=",
-        where,
-        names,
-    )
-
-
-@lru_cache(1024)
-def _warn_of_trace(where: str) -> None:
-    _log.warning(
-        "a read-only method or a setter has changed %s, which is taken to belong to this process,"
-        " so calls on this member see the change; members differ if a call clears it or depends on"
-        " it; if it is a cache of stored data, invalidate it by an assignment, otherwise name it in"
-        " local= of the class",
-        where,
-    )
-
-
-@lru_cache(1024)
-def _warn_of_setter(where: str, name: str) -> None:
-    _log.warning(
-        "the setter of %s has changed %s outside a call, which no replicated method will see; set"
-        " it in a replicated method, or name it in local= of the class",
-        where,
-        name,
-    )

@@ -71,6 +71,7 @@ class State:
         # The value, or none, that a private attribute had before a read or a setter changed it.
         self.untraced: dict[Attribute, tuple[Any, ...]] = {}
         self.from_setters: set[Attribute] = set()  # Those of them that are no caches.
+        self.unhidden: set[Attribute] = set()  # Those that linearizable reads see all the same.
         self.traces: dict[Attribute, Any] = {}  # For some of those; see `visits.Trace`.
         self.caches: dict[Attribute, set[Attribute]] = {}  # See `caches.note_parts`.
         self.read_aids: dict[Attribute, Any] = {}  # See `visits.Aids`.

@@ -17,7 +17,10 @@ class Recent(dict):
     def __init__(self):
         self.order = queue.Queue()
 
-class Root(raftd.Replicated):
+class Base(raftd.Replicated):
+    pass
+
+class Root(Base):
     def __init__(self):
         self.all = [0]
         self._ok, self._key, self._value, self._list = False, None, None, []
@@ -40,7 +43,7 @@ class Root(raftd.Replicated):
 {upkeep}
 """
 _ON_MEMO = (
-    "self._memo = type(self._memo)()",
+    "self._memo = collections.OrderedDict()",
     "self._memo.clear()",
     "for k in range(n + 1): self._memo.pop(k, None)",
     "self._memo.update({k: self.all[k:] for k in [0, *self._memo]})",
@@ -130,6 +133,11 @@ PATTERNS = {
         "return self._list[k:]",
         ("pass",),
     ),
+    "cursor and a list in one dict": (
+        "memo = self._memo; memo.setdefault('all', []).extend(self.all[memo.get('done', 0):])\n"
+        "memo['done'] = len(self.all); return memo['all'][k:]",
+        ("pass", "self._memo.clear()"),
+    ),
     "cursor and an undeclared index in one dict": (
         "both = self._both; both['index'].all += self.all[both['done']:]\n"
         "both.update(done=len(self.all), is_used=True); return [0, *both['index'].all][k:]",
@@ -150,6 +158,10 @@ PATTERNS = {
 # With these in its class, each call gets the attributes in advance.
 MEMBERS = ("_done, _key = 0, None", "def __getattr__(self, name): raise AttributeError(name)")
 OWN_LOOKUP = "def __getattribute__(self, name): return object.__getattribute__(self, name)"
+INHERITED_LOOKUP = "def __getattribute__(self, name): return super().__getattribute__(name)"
+OWN_ASSIGNMENT = "def __setattr__(self, name, value): object.__setattr__(self, name, value)"
+ASSIGNMENTS = (OWN_ASSIGNMENT, f"{OWN_ASSIGNMENT}\n    {MEMBERS[1]}")
+IN_ONE = ("memo in place", "LRU of one dict", "cursor and a list in one dict")
 _READS = ("plain 9", "plain 0", "linearizable 9", "linearizable 0")
 _STEPS = (*_READS, "call", "restart", "snapshot")
 
@@ -160,7 +172,7 @@ def _answer(node, way, k):
     return node.root.getter if way == "getter" else node.root.read(k)
 
 
-def check(read, upkeep, length, member=""):
+def check(read, upkeep, length, member="", without=()):
     """Try all sequences of this length, before and after a call has stored parts of the cache."""
     read, upkeep = (textwrap.indent(each, " " * 8) for each in (read, upkeep))
     cluster = Cluster(_SOURCE.format(read=read, upkeep=upkeep, member=member))
@@ -170,7 +182,8 @@ def check(read, upkeep, length, member=""):
         node.apply(b'["add",[%d],{},[]]' % n)
         disks.append(node.checkpoint())
         digests.append(node.digest)
-    for first, *steps in itertools.product((0, 1), *[_STEPS] * length):
+    possible = [step for step in _STEPS if step not in without]
+    for first, *steps in itertools.product((0, 1), *[possible] * length):
         n = first
         node.restart(disks[n].clone())
         for step in (*steps, *_READS):
@@ -192,5 +205,5 @@ def trials(length=3):
     for name, (read, upkeeps) in PATTERNS.items():
         for upkeep in upkeeps:
             yield f"cache, {name}: {upkeep}", check, (read, upkeep, length)
-            for member in MEMBERS:
+            for member in (*MEMBERS, INHERITED_LOOKUP, *(ASSIGNMENTS if name in IN_ONE else ())):
                 yield f"cache, {name}: {upkeep}; {member}", check, (read, upkeep, 2, member)

@@ -39,7 +39,7 @@ def compare(value, author, way):
     cluster = Cluster(_SOURCE.format(value=value, local=local, statement=statement))
     node = cluster.nodes[0]
     node.program.enter()
-    with patch("raftd.objects.state.access._warn_of_trace") as warning:
+    with patch("raftd.objects.state.advice.warn_of_trace") as warning:
         node.root.look(1) if author == "read" else setattr(node.root, "option", 1)
     if not (value in _OF_PROCESS and warning.called and way == "clear"):
         cluster.call(node, "run")

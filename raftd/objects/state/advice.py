@@ -1,0 +1,66 @@
+"""The warnings about private attributes in reads and setters; each is logged once."""
+
+import logging
+from functools import lru_cache
+
+_log = logging.getLogger("raftd")
+
+
+@lru_cache(1024)
+def warn_of_cost(where: str) -> None:
+    _log.warning(
+        "each read-only method that uses %s compares a large object in it, to notice a change; if"
+        " no replicated method changes it, name it in local= of the class",
+        where,
+    )
+
+
+@lru_cache(1024)
+def warn_of_read(where: str) -> None:
+    _log.warning(
+        "%s has changed during a read-only method, so calls and linearizable reads may get its"
+        " former value; unless it is a cache of stored data, name it in local= of the class",
+        where,
+    )
+
+
+@lru_cache(1024)
+def warn_of_unsaved(where: str, names: str) -> None:
+    _log.warning(
+        "an object in %s has changed and cannot be reset, so linearizable reads see what a"
+        " read-only method has done to %s, and a snapshot does not reset it; if that object is part"
+        " of the same cache, replace it by a list or a dict, otherwise name it in local=",
+        where,
+        names,
+    )
+
+
+@lru_cache(1024)
+def warn_of_trace(where: str) -> None:
+    _log.warning(
+        "a read-only method or a setter has changed %s, which is taken to belong to this process,"
+        " so calls on this member see the change; members differ if a call clears it or depends on"
+        " it; if it is a cache of stored data, invalidate it by an assignment, otherwise name it in"
+        " local= of the class",
+        where,
+    )
+
+
+@lru_cache(1024)
+def warn_of_setter(where: str, name: str) -> None:
+    _log.warning(
+        "the setter of %s has changed %s outside a call, which no replicated method will see; set"
+        " it in a replicated method, or name it in local= of the class",
+        where,
+        name,
+    )
+
+
+@lru_cache(1024)
+def warn_of_bypass(where: str) -> None:
+    _log.warning(
+        "a read-only method has assigned %s, which cannot be reset because the class's"
+        " __setattr__ does not call super().__setattr__; if it is part of a cache, keep all"
+        " parts in one dict, otherwise name it in local= of the class",
+        where,
+    )
