@@ -115,3 +115,4 @@ class SelectorTransport(asyncio.Transport):
             self._loop.remove_writer(descriptor)
             self._sock.close()
             self._unsent = bytearray()
+            del self._protocol  # A cycle would keep its buffers until the collector runs.

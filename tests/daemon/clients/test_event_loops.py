@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import psutil
@@ -104,3 +105,15 @@ def test_a_holder_cleans_up_under_its_lock_when_the_loop_ends(single, client):
     assert asyncio.run(main()).cancelled()
     assert seen == [True]
     assert client.holder("cleanup") is None
+
+
+@pytest.mark.usefixtures("no_collector")
+def test_a_closed_connection_is_freed_without_the_collector(single):
+    async def program():
+        async with AsyncClient(single, timeout=DEADLINE) as client:
+            await client.kv.put("k", "")
+            (link,) = client._pool()._shared.values()
+        await client.kv.put("k", "")
+        return weakref.ref(link)
+
+    assert asyncio.run(program())() is None
