@@ -24,9 +24,9 @@ class SelectorTransport(asyncio.Transport):
     """
 
     def __init__(self, sock: socket.socket, protocol: asyncio.Protocol) -> None:
-        super().__init__({"socket": sock})
         self._loop = asyncio.get_running_loop()
-        self._sock = sock
+        self._sock = _unclaimed(sock, self._loop)
+        super().__init__({"socket": self._sock})
         self._protocol = protocol
         self._unsent = bytearray()
         self._closing = self._is_full = self._awaits_space = False
@@ -116,3 +116,16 @@ class SelectorTransport(asyncio.Transport):
             self._sock.close()
             self._unsent = bytearray()
             del self._protocol  # A cycle would keep its buffers until the collector runs.
+
+
+def _unclaimed(sock: socket.socket, loop: asyncio.AbstractEventLoop) -> socket.socket:
+    """Return the socket, under another descriptor if the loop refuses to watch this one.
+
+    If a program closes a socket and not its transport, asyncio keeps the number for that transport.
+    """
+    try:
+        loop.remove_reader(sock.fileno())
+    except RuntimeError:
+        with sock:
+            return _unclaimed(sock.dup(), loop)
+    return sock
