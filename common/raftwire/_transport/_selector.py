@@ -6,7 +6,7 @@ import asyncio
 import socket
 from typing import Final
 
-from raftwire._transport._socket import NO_SIGPIPE, RECEIVE_BYTES
+from raftwire._transport._socket import NO_SIGPIPE, RECEIVE_BYTES, raise_if_interrupt
 
 _PAUSE_BYTES: Final = 64 * 1024
 _RESUME_BYTES: Final = 16 * 1024
@@ -19,8 +19,8 @@ class SelectorTransport(asyncio.Transport):
     That of asyncio goes on after a ``KeyboardInterrupt`` or ``SystemExit``: it drops the bytes that
     it has just read, and sends again those that it has just sent.
 
-    Each ``except`` clause first sets `_closing`, without a call, at which Python would run the next
-    signal handler.
+    Each ``except BaseException`` first sets `_closing`, without a call, at which Python would run
+    the next signal handler.
     """
 
     def __init__(self, sock: socket.socket, protocol: asyncio.Protocol) -> None:
@@ -51,12 +51,15 @@ class SelectorTransport(asyncio.Transport):
 
     def _read(self) -> None:
         try:
-            if not self._closing and (data := self._sock.recv(RECEIVE_BYTES)):
+            try:
+                data = b"" if self._closing else self._sock.recv(RECEIVE_BYTES)
+            except BlockingIOError as error:
+                raise_if_interrupt(error)
+                return
+            if data:
                 self._protocol.data_received(data)
             else:
                 self.abort()
-        except BlockingIOError:
-            pass
         except BaseException as error:
             self._closing = True
             self.abort()
@@ -70,10 +73,10 @@ class SelectorTransport(asyncio.Transport):
             return
         try:
             self._unsent += data
-            try:  # noqa: SIM105  (`suppress` is slower)
+            try:
                 del self._unsent[: self._sock.send(self._unsent, NO_SIGPIPE)]
-            except BlockingIOError:
-                pass
+            except BlockingIOError as error:
+                raise_if_interrupt(error)
             if self._unsent or self._awaits_space:
                 self._pace()
         except BaseException as error:

@@ -46,9 +46,10 @@ def raise_if_interrupt(error: OSError, due: float = inf, method: object = None) 
     ``due`` is when the socket's own timeout passes, which a wrapper of any package may then raise.
     A ``method`` of the socket that is in C has no wrapper, so the time does not count for it.
     """
-    if error.errno is not None or (trace := error.__traceback__) is None:
+    has_errno = error.errno is not None
+    if (trace := error.__traceback__) is None or (has_errno and trace.tb_next is None):
         return
-    is_timeout = isinstance(error, TimeoutError)
+    is_timeout = isinstance(error, TimeoutError) and not has_errno
     if is_timeout and error.args != ("timed out",):
         raise error  # That of a ``gevent.Timeout`` comes from gevent's code, too.
     frames = [trace.tb_frame]
@@ -57,7 +58,8 @@ def raise_if_interrupt(error: OSError, due: float = inf, method: object = None) 
     if frames[-1].f_globals.get("__name__", "").partition(".")[0] in _SOCKET_PACKAGES:
         return
     is_wrapped = not isinstance(method, BuiltinMethodType)
-    if not (is_timeout and is_wrapped and monotonic() >= due) or _has_signal_handler(frames):
+    may_be_the_sockets = has_errno or (is_timeout and is_wrapped and monotonic() >= due)
+    if not may_be_the_sockets or _has_signal_handler(frames):
         raise error
 
 

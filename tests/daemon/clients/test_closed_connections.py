@@ -1,6 +1,7 @@
 """A write is not sent into a connection that the node has closed, and never sent twice."""
 
 import asyncio
+import errno
 import select
 import signal
 import sys
@@ -278,3 +279,44 @@ def test_a_call_ends_if_an_interrupt_comes_before_it_gets_its_response(cluster):
                 await asyncio.wait_for(put, DEADLINE)
 
     asyncio.run(program())
+
+
+@pytest.fixture
+def fail_after():
+    """Arm a signal for the next ``recv`` or ``send``. Its handler fails as at a full pipe."""
+
+    def handler(*_):
+        raise BlockingIOError(errno.EAGAIN, "the pipe is full")
+
+    def arm(call):
+        def interrupt(frame, event, function):
+            if event == "c_return" and function.__name__ == call:
+                signal.raise_signal(signal.SIGUSR1)
+
+        sys.setprofile(interrupt)
+
+    earlier = signal.signal(signal.SIGUSR1, handler)
+    yield arm
+    sys.setprofile(None)
+    signal.signal(signal.SIGUSR1, earlier)
+
+
+@pytest.mark.parametrize("call", ["send", "recv"])
+def test_the_os_error_of_a_handler_ends_an_async_connection(cluster, fail_after, call):
+    async def program():
+        async with cluster.by("unix").client(AsyncClient, 1, timeout=DEADLINE) as client:
+            await client.kv.put("k", "")
+            (link,) = client._pool()._shared.values()
+            fail_after(call)
+            await client.kv.get("k")
+            assert link.channel.closed
+
+    asyncio.run(program())
+
+
+def test_the_os_error_of_a_handler_ends_a_blocking_call(cluster, fail_after):
+    with cluster.client(timeout=DEADLINE) as client:
+        client.kv.put("k", "")
+        fail_after("send")
+        with pytest.raises(BlockingIOError):
+            client.kv.put("k", "")
