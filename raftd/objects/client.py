@@ -3,6 +3,7 @@
 import asyncio
 import os
 import time
+from collections.abc import Mapping
 from typing import Any, Final, Self, TypeVar
 
 from raftd.objects.apply.machine import machine_of
@@ -32,7 +33,7 @@ _POLL_SECONDS: Final = 0.05
 _Step = admin.Call[Any] | float
 """A request, or seconds to wait."""
 
-_Schemas = dict[str, Schema]
+_Schemas = Mapping[str, Schema]
 
 
 class ObjectClient:

@@ -110,6 +110,11 @@ def test_nothing_passes_by_the_log(share):
         function(*arguments)
 
 
+def test_a_value_costs_the_same_beside_any_number_of_classes():
+    for _, function, arguments in reach.trials_of_other_classes():
+        function(*arguments)
+
+
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ and no key of a set is ever rewritten.
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from operator import attrgetter
@@ -153,8 +153,25 @@ def has_class(value: str | None) -> bool:
     return value is not None and '["class",' in value
 
 
-def for_new_instances(recorded: Mapping[str, Schema]) -> dict[str, Schema]:
-    return {name: each.for_new_instances for name, each in recorded.items()}
+class _ForNewInstances(Mapping[str, Schema]):
+    """A view, since one is made for each value, which must not cost all declared classes."""
+
+    def __init__(self, recorded: Mapping[str, Schema]) -> None:
+        self._recorded = recorded
+
+    def __getitem__(self, name: str) -> Schema:
+        return self._recorded[name].for_new_instances
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._recorded)
+
+    def __len__(self) -> int:
+        return len(self._recorded)
+
+
+def for_new_instances(recorded: Mapping[str, Schema]) -> Mapping[str, Schema]:
+    is_same = not recorded or type(recorded) is _ForNewInstances
+    return recorded if is_same else _ForNewInstances(recorded)
 
 
 def of_records(recorded: Mapping[str, Schema]) -> dict[str, str]:

@@ -269,6 +269,45 @@ def _first_items(sizes):
     _compare(*costs)
 
 
+_SEATS = """
+import dataclasses, raftd
+
+def declare(name, *fields):
+    return raftd.storable(dataclasses.make_dataclass(name, fields, frozen=True))
+
+Row = declare("Row")
+Seat = declare("Seat", "number", {field})
+"""
+
+_FIELDS = "", "('row', Row, Row())", "('row', Row, None)"
+_READS_OF_SEATS = "list(self.tags)", "self.stock.copy()", "self.stock['a'] in self.tags"
+_CALLS_WITH_SEATS = "self.tags.add(Seat(1))", "self.stock.set('a', Seat(1))", *_READS_OF_SEATS
+
+
+class _Unlisted(dict):
+    def _refuse(self):
+        raise Wrong("the cost of a value grows with the number of declared classes")
+
+    __iter__ = keys = values = items = _refuse
+
+
+def _other_classes(recorded, own):
+    """A value needs only the schemas of its own classes."""
+    cluster = Cluster(_LARGE + _SEATS.format(field=recorded))
+    node = cluster.nodes[0]
+    node.start(Program(_LARGE + _SEATS.format(field=own)), node.checkpoint())
+    node.machine.state.schemas = _Unlisted(node.machine.state.schemas)
+    for code in _CALLS_WITH_SEATS:
+        cluster.call(node, "call", code)
+    for code in _READS_OF_SEATS:
+        node.root.read(code)
+
+
+def trials_of_other_classes():
+    for case in itertools.permutations(_FIELDS, 2) if CLUSTER_VERSION >= 4 else ():
+        yield f"the cost of other classes: {case}", _other_classes, case
+
+
 def _compare(small, large):
     for code, (calls, memory) in small.items():
         if large[code][0] > 1.5 * calls or large[code][1] > memory + 20_000:
@@ -333,5 +372,6 @@ def trials(sizes=(2000, 20_000)):
     for way, change in itertools.product(_OUTSIDE, _CHANGES[:-1] + _CACHES):
         yield f"{way}: {change}", _outside_a_call, (way, change)
     yield from routes.trials()
+    yield from trials_of_other_classes()
     yield "touched items", _touches, (sizes,)
     yield "first items", _first_items, (sizes,)
