@@ -63,9 +63,11 @@ class Versions:
         self._support = Support()
         self._announces: object = None  # The parts of it that can change.
         # By node: what it has lacked for a command or as a newcomer, its features then, and when.
+        # The text is empty for a newcomer that lacks nothing.
         self._lacked: dict[int, tuple[str, Features | None, float]] = {}
         self._reported: dict[int, dict[int, str]] = {}  # The same, as each member has announced it.
         node.cluster.lacking_code = self.lacking_code
+        node.cluster.is_code_unchecked = self.is_code_unchecked
         self._in_flight = False
         self._changed = True
         self._seen = self.current
@@ -160,11 +162,16 @@ class Versions:
         if len(self._lacked) >= MEMBERS_MAX:
             return
         theirs, members = features_of(support.machines), self._known_features().values()
+        what = ""
         for name in self._features:
             common = [each[name] for each in members if name in each]
             if len(common) == len(members) and (what := self._shortfall(name, common, theirs)):
-                self._lacked[node_id] = what[:_TEXT_MAX], None, self._node.loop.time()
-                return
+                break
+        self._lacked[node_id] = what[:_TEXT_MAX], None, self._node.loop.time()
+
+    def is_code_unchecked(self, node_id: int) -> bool:
+        """Return whether a newcomer may lack something that `lacking_code` does not name."""
+        return bool(self._features) and node_id not in self._lacked
 
     def _shortfall(self, name: str, members: list[frozenset[str]], theirs: Features) -> str:
         if name not in theirs:
@@ -261,7 +268,7 @@ class Versions:
                 for node_id, (what, features, at) in self._lacked.items()
                 if at > oldest and features == known.get(node_id)
             }
-        return {node_id: what for node_id, (what, _, _) in self._lacked.items()}
+        return {node_id: what for node_id, (what, _, _) in self._lacked.items() if what}
 
     def check(self, name: str, command: bytes) -> AdminError | None:
         """Return an error if some member could not apply a command; otherwise None."""

@@ -92,9 +92,15 @@ class Checks:
             reply = self._outcomes.with_current_state(MemberChangeReply())
         else:
             target = self.target(request, now)
-            addresses = self._addresses.of_newcomers(request, target.ids - member_ids(now))
+            new = target.ids - member_ids(now)
+            addresses = self._addresses.of_newcomers(request, new)
             reply = self.preview(request, now, target, facts)
             reply.addrs.update(addresses)
+            reply.warnings.extend(
+                f"the code of node {k} was not checked: it has not announced it to this leader"
+                for k in sorted(new)
+                if self._node.cluster.is_code_unchecked(k)
+            )
             proposed = target.voters
         if proposed and not request.unsafe and (waits := obstacles(facts, proposed)):
             reply.warnings.append(f"the change would wait: {in_text(waits.values())}")

@@ -21,6 +21,7 @@ from raftd.membership.endings import endings_after, may_be_finalized_after
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import not_joint
 from raftd.membership.preview import (
+    code_warnings,
     configuration_message,
     dispute_warnings,
     judge_outcome,
@@ -296,7 +297,7 @@ class Outcomes:
         if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
             reply.warnings[:] = [
                 *dispute_warnings(reply),
-                *again.warnings,
+                *dict.fromkeys([*again.warnings, *code_warnings(reply)]),
                 *learner_warnings(reply),
             ]
             reply.quorum_after.CopyFrom(again.quorum_after)

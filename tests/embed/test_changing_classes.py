@@ -119,7 +119,7 @@ def test_a_preview_and_then_health_name_what_a_new_learner_lacks(start, short_di
 
         def is_previewed():
             preview = voter.client.member_add_learner(2, address, dry_run=True)
-            warnings = [text for text in preview.warnings if "lacks" in text]
+            warnings = [text for text in preview.warnings if "lacks" in text or "code" in text]
             return preview.started and warnings == [expected] * bool(lacks)
 
         expected = f"node 2 lacks {lacks}: calls that need it are refused while it is a member"
@@ -128,6 +128,27 @@ def test_a_preview_and_then_health_name_what_a_new_learner_lacks(start, short_di
         if not objects:
             voter.client.member_add_learner(2, address)
             wait_for("health", lambda: lacks in "".join(missing_code(voter)))
+
+
+@pytest.mark.parametrize("objects", [{"shop": Shop}, {}])
+def test_a_preview_says_that_it_has_not_seen_the_code_of_a_new_node(short_dir, objects):
+    own, address = {name: make() for name, make in objects.items()}, f"127.0.0.1:{free_port()}"
+    options = {"data_dir": short_dir / "1", "fsync": "unsafe-never", "state_machine": "log"}
+    with raftd.BlockingNode(1, {1: f"127.0.0.1:{free_port()}"}, objects=own, **options) as node:
+        node.ready()
+        for change in (node.client.member_add_learner, node.client.member_add):
+            warnings = "".join(change(2, address, dry_run=True).warnings)
+            assert ("the code of node 2 was not checked" in warnings) == bool(objects)
+            assert "the code of node 1" not in warnings
+
+
+def test_the_reply_to_a_change_of_voters_names_what_a_new_one_lacks(start, short_dir):
+    cluster, address = start(Shop2), f"127.0.0.1:{free_port()}"
+    add = cluster.node(1).client.member_add
+    options = {"listen": address, "data_dir": short_dir / "2", "fsync": "unsafe-never"}
+    with raftd.BlockingNode(2, join=[cluster.peers[1]], state_machine=Shop(), **options):
+        wait_for("the preview", lambda: "lacks" in "".join(add(2, address, dry_run=True).warnings))
+        assert "".join(add(2, address, wait=True).warnings).count("node 2 lacks Shop2.bonus") == 1
 
 
 def test_a_hook_that_fails_is_blamed_on_the_node_that_has_run_it(start):
