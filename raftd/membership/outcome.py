@@ -21,7 +21,6 @@ from raftd.membership.endings import endings_after, may_be_finalized_after
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import not_joint
 from raftd.membership.preview import (
-    code_warnings,
     configuration_message,
     dispute_warnings,
     judge_outcome,
@@ -297,7 +296,7 @@ class Outcomes:
         if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
             reply.warnings[:] = [
                 *dispute_warnings(reply),
-                *dict.fromkeys([*again.warnings, *code_warnings(reply)]),
+                *again.warnings,
                 *learner_warnings(reply),
             ]
             reply.quorum_after.CopyFrom(again.quorum_after)

@@ -14,7 +14,6 @@ _DISPUTED: Final = (
     "the members' data differs, and no majority has decided: a node that leaves or loses its vote "
     "may have the only correct copy; save a backup on each, and follow raftctl-repair(1)"
 )
-_LACKING: Final = "calls that need it are refused while it is a member"
 
 
 def configuration_message(state: ConfState) -> Configuration:
@@ -65,7 +64,7 @@ def judge_outcome(
     if reply.leader_leaves:
         reply.warnings.append("the leader leaves: leadership is handed over first")
     reply.warnings.extend(
-        f"node {node} lacks {what}: {_LACKING}"
+        f"node {node} lacks {what}: calls that need it are refused while it is a member"
         for node, what in sorted(facts.lacking_code.items())
         if node in voters or node in reply.after.learners
     )
@@ -90,11 +89,6 @@ def _removes_or_demotes(reply: MemberChangeReply) -> bool:
 def dispute_warnings(reply: MemberChangeReply) -> list[str]:
     """Return the warning of a dispute, if the change has met one."""
     return [_DISPUTED] if reply.disputed else []
-
-
-def code_warnings(reply: MemberChangeReply) -> list[str]:
-    """Return the warnings about missing code; that of a newcomer is known only before it joins."""
-    return [text for text in reply.warnings if text.endswith(_LACKING)]
 
 
 def learner_warnings(reply: MemberChangeReply) -> list[str]:

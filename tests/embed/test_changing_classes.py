@@ -142,15 +142,6 @@ def test_a_preview_says_that_it_has_not_seen_the_code_of_a_new_node(short_dir, o
             assert "the code of node 1" not in warnings
 
 
-def test_the_reply_to_a_change_of_voters_names_what_a_new_one_lacks(start, short_dir):
-    cluster, address = start(Shop2), f"127.0.0.1:{free_port()}"
-    add = cluster.node(1).client.member_add
-    options = {"listen": address, "data_dir": short_dir / "2", "fsync": "unsafe-never"}
-    with raftd.BlockingNode(2, join=[cluster.peers[1]], state_machine=Shop(), **options):
-        wait_for("the preview", lambda: "lacks" in "".join(add(2, address, dry_run=True).warnings))
-        assert "".join(add(2, address, wait=True).warnings).count("node 2 lacks Shop2.bonus") == 1
-
-
 def test_a_hook_that_fails_is_blamed_on_the_node_that_has_run_it(start):
     raftd.storable(complex, encode=str, decode=complex)
     cluster = start(raftd.ReplicatedSet, 3)
