@@ -6,7 +6,6 @@ import socket
 import sys
 from collections import deque
 from contextlib import suppress
-from math import inf
 from os import getpid, register_at_fork
 from time import monotonic
 from typing import Any, Final
@@ -69,7 +68,6 @@ class Connection:
         if url is None:
             self._sock = connect(endpoint)
             return
-        due, method = inf, None
         try:
             addresses = numeric_addresses(url) or _look_up(url, deadline, waits)
             for left, (family, address) in zip(
@@ -81,16 +79,15 @@ class Connection:
                     waits.check()
                     seconds = connect_limit(deadline - monotonic(), left, unproven=unproven)
                     sock.settimeout(seconds)
-                    due, method = monotonic() + seconds, sock.connect
                     sock.connect(address)
                 except OSError as error:
-                    raise_if_interrupt(error, due, method)
+                    raise_if_interrupt(error)
                     if left == 1:
                         raise
                 else:
                     return
         except OSError as error:
-            raise_if_interrupt(error, due, method)
+            raise_if_interrupt(error)
             raise cannot_connect(endpoint, error) from None
 
     def close(self) -> None:
@@ -130,14 +127,14 @@ class Connection:
         seconds = 0.0  # Nearly every request fits the socket's buffer at once.
         polls = _is_cooperative(sock)
         while view:
-            due = monotonic() + seconds if seconds else inf
+            send = sock.send
             try:
                 if seconds != self._timeout:
                     sock.settimeout(seconds)
                 self._timeout, seconds = seconds, 0.0 if polls else _WRITE_SLICE_S
-                view = view[sock.send(view, NO_SIGPIPE) :]
+                view = view[send(view, NO_SIGPIPE) :]
             except OSError as error:
-                raise_if_interrupt(error, due, sock.send)
+                raise_if_interrupt(error, send)
                 if not _is_wait_over(error):
                     # Responses that the node sent before it closed are still to be read.
                     return False
@@ -157,17 +154,17 @@ class Connection:
         sock, channel = self._sock, self.channel
         assert sock is not None
         seconds = min(seconds, BLOCK_MAX_S) if seconds > 0 else 0.0
-        due = monotonic() + seconds if seconds else inf
+        recv = sock.recv
         try:
             if seconds != self._timeout:
                 sock.settimeout(seconds)
                 self._timeout = seconds
             if seconds and _is_cooperative(sock) and self.pid == getpid():
                 # The wait may end in a child, if a fork hook yields before `_close_inherited`.
-                sock.recv(1, socket.MSG_PEEK)
-            data = sock.recv(RECEIVE_BYTES) if self.pid == getpid() else b""
+                recv(1, socket.MSG_PEEK)
+            data = recv(RECEIVE_BYTES) if self.pid == getpid() else b""
         except OSError as error:
-            raise_if_interrupt(error, due, sock.recv)
+            raise_if_interrupt(error, recv)
             if _is_wait_over(error):
                 return False
             data = b""

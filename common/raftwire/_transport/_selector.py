@@ -53,8 +53,10 @@ class SelectorTransport(asyncio.Transport):
         try:
             try:
                 data = b"" if self._closing else self._sock.recv(RECEIVE_BYTES)
-            except BlockingIOError as error:
-                raise_if_interrupt(error)
+            except OSError as error:
+                raise_if_interrupt(error, self._sock.recv)
+                if not isinstance(error, BlockingIOError):
+                    self.abort()
                 return
             if data:
                 self._protocol.data_received(data)
@@ -75,8 +77,11 @@ class SelectorTransport(asyncio.Transport):
             self._unsent += data
             try:
                 del self._unsent[: self._sock.send(self._unsent, NO_SIGPIPE)]
-            except BlockingIOError as error:
-                raise_if_interrupt(error)
+            except OSError as error:
+                raise_if_interrupt(error, self._sock.send)
+                if not isinstance(error, BlockingIOError):
+                    self.abort(error)
+                    return
             if self._unsent or self._awaits_space:
                 self._pace()
         except BaseException as error:

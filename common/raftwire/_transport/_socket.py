@@ -9,9 +9,7 @@ import socket
 from contextlib import ExitStack
 from errno import EACCES, EAGAIN, ECONNREFUSED, ENOENT, EPERM, errorcode
 from functools import partial
-from math import inf
-from time import monotonic
-from types import BuiltinMethodType, FrameType, FunctionType, MethodType
+from types import BuiltinMethodType, FrameType
 from typing import Any, Final
 
 from raftwire.credentials import credentials_of, trusted_owner
@@ -32,7 +30,10 @@ _KEEPALIVE: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 """Ends connections to a vanished host that the client itself does not ping."""
 
 _SOCKET_PACKAGES: Final = ("raftwire", "gevent", "eventlet", "socks")
-"""The packages in whose code a socket's own timeout is raised. Only that has no errno."""
+"""The packages in whose code a socket's own errors are known to be raised."""
+
+_CO_VARARGS: Final = 0x04
+"""As in ``inspect``, which is slow to import."""
 
 _HUNG_UP: Final[int] = getattr(select, "POLLRDHUP", 0) | getattr(select, "POLLHUP", 0)
 """Linux reports the end of a TCP stream only as the first, which other systems lack."""
@@ -40,38 +41,47 @@ _HUNG_UP: Final[int] = getattr(select, "POLLRDHUP", 0) | getattr(select, "POLLHU
 Address = tuple[socket.AddressFamily, Any]
 
 
-def raise_if_interrupt(error: OSError, due: float = inf, method: object = None) -> None:
+def raise_if_interrupt(error: OSError, transfer: object = None) -> None:
     """Raise an exception again that is the program's, such as an alarm's ``TimeoutError``.
 
-    ``due`` is when the socket's own timeout passes, which a wrapper of any package may then raise.
-    A ``method`` of the socket that is in C has no wrapper, so the time does not count for it.
+    ``transfer`` is the socket's ``send`` or ``recv`` that was called, whose result may be lost.
     """
-    has_errno = error.errno is not None
-    if (trace := error.__traceback__) is None or (has_errno and trace.tb_next is None):
-        return
-    is_timeout = isinstance(error, TimeoutError) and not has_errno
-    if is_timeout and error.args != ("timed out",):
-        raise error  # That of a ``gevent.Timeout`` comes from gevent's code, too.
-    frames = [trace.tb_frame]
-    while (trace := trace.tb_next) is not None:
+    frames, trace = [], error.__traceback__
+    while trace is not None and (trace := trace.tb_next) is not None:
         frames.append(trace.tb_frame)
-    if frames[-1].f_globals.get("__name__", "").partition(".")[0] in _SOCKET_PACKAGES:
-        return
-    is_wrapped = not isinstance(method, BuiltinMethodType)
-    may_be_the_sockets = has_errno or (is_timeout and is_wrapped and monotonic() >= due)
-    if not may_be_the_sockets or _has_signal_handler(frames):
+    module = frames[-1].f_globals.get("__name__", "") if frames else __name__
+    is_known = module.partition(".")[0] in _SOCKET_PACKAGES
+    is_timeout = isinstance(error, TimeoutError) and error.errno is None
+    if is_timeout and error.args != ("timed out",) and (is_known or transfer is not None):
+        raise error  # A ``gevent.Timeout`` or another thread raises it without a handler.
+    if frames and (
+        isinstance(transfer, BuiltinMethodType)  # A method in C has no frames of its own.
+        or any(map(_has_frame_argument, frames))
+        or (not is_known and _has_installed_handler(frames))
+    ):
         raise error
 
 
-def _has_signal_handler(frames: list[FrameType]) -> bool:
-    """Return whether one of the frames runs a handler that is installed."""
+def _has_frame_argument(frame: FrameType) -> bool:
+    """Return whether a function was called like a signal handler, which may uninstall itself."""
+    code, values = frame.f_code, frame.f_locals
+    arguments = [values.get(name) for name in code.co_varnames[: code.co_argcount]]
+    if code.co_flags & _CO_VARARGS:
+        rest = values.get(code.co_varnames[code.co_argcount + code.co_kwonlyargcount])
+        arguments += rest if isinstance(rest, tuple) else ()
+    return FrameType in map(type, arguments)
+
+
+def _has_installed_handler(frames: list[FrameType]) -> bool:
+    """Return whether a frame runs an installed handler, which may have deleted its arguments."""
+    # Code with ``*args`` may be that of a decorator, which also wraps the socket.
+    codes = [frame.f_code for frame in frames if not frame.f_code.co_flags & _CO_VARARGS]
+    if not codes:
+        return False
     for handler in filter(callable, map(signal.getsignal, signal.valid_signals())):
         function = handler.func if isinstance(handler, partial) else handler
-        # The code of a decorator may also be that of the socket's wrapper.
-        while isinstance(function, FunctionType | MethodType) and hasattr(function, "__wrapped__"):
-            function = function.__wrapped__
         code = getattr(function, "__code__", getattr(type(function).__call__, "__code__", None))
-        if any(frame.f_code is code for frame in frames):
+        if code in codes:
             return True
     return False
 

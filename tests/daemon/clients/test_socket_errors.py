@@ -1,0 +1,144 @@
+"""The OSError of a socket becomes an AdminError, and that of a signal handler does not."""
+
+import asyncio
+import errno
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import suppress
+from unittest.mock import Mock
+
+import pytest
+
+from raftwire import AdminError, AsyncClient, Client
+from tests.harness.processes import DEADLINE, wait_for
+
+
+@pytest.fixture(autouse=True)
+def restore_handler():
+    earlier = signal.getsignal(signal.SIGUSR1)
+    yield
+    sys.setprofile(None)
+    signal.signal(signal.SIGUSR1, earlier)
+
+
+def traced(function):
+    def wrapper(*args):
+        return function(*args)
+
+    return wrapper
+
+
+def once(number, _frame):
+    signal.signal(number, signal.SIG_IGN)
+    raise BlockingIOError(errno.EAGAIN, "the pipe is full")
+
+
+def without_arguments(number, frame):
+    del number, frame
+    raise BlockingIOError(errno.EAGAIN, "the pipe is full")
+
+
+def once_without_arguments(number, frame):
+    del frame
+    once(number, None)
+
+
+def signal_after_send(frame, event, function):
+    del frame  # Or this function would pass for the handler.
+    if event == "c_return" and function.__name__ == "send":
+        signal.raise_signal(signal.SIGUSR1)
+
+
+@pytest.mark.parametrize(
+    ("handler", "wrapped"),
+    [
+        (once_without_arguments, False),
+        (once, True),
+        (without_arguments, True),
+        (traced(once_without_arguments), True),
+    ],
+)
+def test_the_error_of_a_handler_repeats_no_write(single, client, monkeypatch, handler, wrapped):
+    def arm():
+        signal.signal(signal.SIGUSR1, handler)
+        sys.setprofile(signal_after_send)
+
+    async def program():
+        async with AsyncClient(single, timeout=DEADLINE) as async_client:
+            await async_client.kv.put("other", "")
+            arm()
+            with suppress(AdminError):
+                await async_client.kv.put("k", "")
+
+    if wrapped:
+        monkeypatch.setattr(socket.socket, "send", traced(socket.socket.send))
+    client.kv.delete("k")
+    asyncio.run(program())
+    wait_for("the write", lambda: client.kv.get("k"))
+    client.kv.put("other", "")
+    assert client.kv.get("k").version == 1
+    arm()
+    with pytest.raises(BlockingIOError):
+        client.kv.put("other", "")
+
+
+@pytest.mark.parametrize(
+    ("method", "error"),
+    [
+        ("connect", ConnectionRefusedError(errno.ECONNREFUSED, "refused")),
+        ("connect", ConnectionRefusedError),
+        ("connect", TimeoutError),
+        ("send", BrokenPipeError),
+        ("recv", ConnectionResetError(errno.ECONNRESET, "reset")),
+        ("recv", ConnectionResetError),
+        ("recv", TimeoutError("timed out")),
+    ],
+)
+def test_the_error_of_a_wrapper_is_the_sockets(single, monkeypatch, method, error):
+    signal.signal(signal.SIGUSR1, traced(once))
+    monkeypatch.setattr(socket.socket, method, traced(Mock(side_effect=error)))
+    with Client(single, timeout=0.01) as client, pytest.raises(AdminError):
+        client.kv.get("k")
+
+
+HANDLER_UNDER_GEVENT = """
+from gevent import monkey; monkey.patch_all()
+import signal, socket, sys, raftwire
+
+def signal_after_send(frame, event, function):
+    del frame
+    if event == "c_return" and function.__name__ == "send":
+        signal.raise_signal(signal.SIGUSR1)
+
+ours, theirs = socket.socketpair()
+theirs.close()
+signal.signal(signal.SIGUSR1, lambda *_: ours.send(b"stopping"))
+client = raftwire.Client(sys.argv[1], timeout=60)
+client.kv.put("other", "")
+sys.setprofile(signal_after_send)
+try:
+    sys.exit(client.kv.put("other", ""))
+except BrokenPipeError:
+    pass
+"""
+
+
+def test_a_handler_may_fail_in_the_code_of_gevent(single):
+    command = [sys.executable, "-c", HANDLER_UNDER_GEVENT, single]
+    subprocess.run(command, check=True, timeout=DEADLINE)
+
+
+@pytest.mark.parametrize("method", ["send", "recv"])
+def test_an_error_without_errno_only_ends_an_async_connection(single, monkeypatch, caplog, method):
+    async def program():
+        async with AsyncClient(single, timeout=DEADLINE, retries=False) as client:
+            await client.kv.put("k", "")
+            with monkeypatch.context() as patch:
+                patch.setattr(socket.socket, method, Mock(side_effect=ConnectionResetError))
+                puts = [client.kv.put("many", "") for _ in range(64)]  # The last one sends all.
+                return await asyncio.gather(*puts, return_exceptions=True)
+
+    assert all(isinstance(result, AdminError) for result in asyncio.run(program()))
+    assert not caplog.records
