@@ -14,7 +14,7 @@ from typing import Any, Final, Literal, cast
 
 from raftwire._transport._attempts import Failover, not_greeted, not_taken
 from raftwire._transport._channel import Channel
-from raftwire._transport._selector import SelectorTransport
+from raftwire._transport._selector import SelectorTransport, unclaimed
 from raftwire._transport._socket import (
     RECEIVE_BYTES,
     cannot_connect,
@@ -154,6 +154,8 @@ class AsyncConnection(asyncio.Protocol):
             seconds = _DIAL_MAX_S if index == len(addresses) - 1 else 0.5
             try:
                 sock = tcp_socket(family)
+                if isinstance(self.loop, asyncio.SelectorEventLoop):
+                    sock = unclaimed(sock, self.loop)
             except OSError as error:
                 failure = error
                 continue

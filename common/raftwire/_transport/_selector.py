@@ -25,7 +25,7 @@ class SelectorTransport(asyncio.Transport):
 
     def __init__(self, sock: socket.socket, protocol: asyncio.Protocol) -> None:
         self._loop = asyncio.get_running_loop()
-        self._sock = _unclaimed(sock, self._loop)
+        self._sock = unclaimed(sock, self._loop)
         super().__init__({"socket": self._sock})
         self._protocol = protocol
         self._unsent = bytearray()
@@ -126,7 +126,7 @@ class SelectorTransport(asyncio.Transport):
             del self._protocol  # A cycle would keep its buffers until the collector runs.
 
 
-def _unclaimed(sock: socket.socket, loop: asyncio.AbstractEventLoop) -> socket.socket:
+def unclaimed(sock: socket.socket, loop: asyncio.AbstractEventLoop) -> socket.socket:
     """Return the socket, under another descriptor if the loop refuses to watch this one.
 
     If a program closes a socket and not its transport, asyncio keeps the number for that transport.
@@ -135,5 +135,5 @@ def _unclaimed(sock: socket.socket, loop: asyncio.AbstractEventLoop) -> socket.s
         loop.remove_reader(sock.fileno())
     except RuntimeError:
         with sock:
-            return _unclaimed(sock.dup(), loop)
+            return unclaimed(sock.dup(), loop)
     return sock

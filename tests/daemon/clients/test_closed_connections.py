@@ -4,6 +4,7 @@ import asyncio
 import errno
 import select
 import signal
+import socket
 import sys
 import time
 from contextlib import suppress
@@ -320,3 +321,17 @@ def test_the_os_error_of_a_handler_ends_a_blocking_call(cluster, fail_after):
         fail_after("send")
         with pytest.raises(BlockingIOError):
             client.kv.put("k", "")
+
+
+def test_a_tcp_connection_gets_a_descriptor_that_a_stale_transport_claims(cluster):
+    async def program():
+        ours, theirs = socket.socketpair()
+        theirs.close()
+        with ours:
+            reader, writer = await asyncio.open_connection(sock=ours)
+            await reader.read()
+        async with AsyncClient(cluster.url(1), timeout=DEADLINE, **cluster.files) as client:
+            await client.kv.put("k", "")
+        writer.close()
+
+    asyncio.run(program())
