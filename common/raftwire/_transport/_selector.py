@@ -25,7 +25,7 @@ class SelectorTransport(asyncio.Transport):
 
     def __init__(self, sock: socket.socket, protocol: asyncio.Protocol) -> None:
         self._loop = asyncio.get_running_loop()
-        self._sock = _unclaimed(sock, self._loop)
+        self._sock = unclaimed(sock, self._loop)
         super().__init__({"socket": self._sock})
         self._protocol = protocol
         self._unsent = bytearray()
@@ -53,8 +53,10 @@ class SelectorTransport(asyncio.Transport):
         try:
             try:
                 data = b"" if self._closing else self._sock.recv(RECEIVE_BYTES)
-            except BlockingIOError as error:
-                raise_if_interrupt(error)
+            except OSError as error:
+                raise_if_interrupt(error, self._sock.recv)
+                if not isinstance(error, BlockingIOError):
+                    self.abort()
                 return
             if data:
                 self._protocol.data_received(data)
@@ -75,8 +77,11 @@ class SelectorTransport(asyncio.Transport):
             self._unsent += data
             try:
                 del self._unsent[: self._sock.send(self._unsent, NO_SIGPIPE)]
-            except BlockingIOError as error:
-                raise_if_interrupt(error)
+            except OSError as error:
+                raise_if_interrupt(error, self._sock.send)
+                if not isinstance(error, BlockingIOError):
+                    self.abort(error)
+                    return
             if self._unsent or self._awaits_space:
                 self._pace()
         except BaseException as error:
@@ -121,7 +126,7 @@ class SelectorTransport(asyncio.Transport):
             del self._protocol  # A cycle would keep its buffers until the collector runs.
 
 
-def _unclaimed(sock: socket.socket, loop: asyncio.AbstractEventLoop) -> socket.socket:
+def unclaimed(sock: socket.socket, loop: asyncio.AbstractEventLoop) -> socket.socket:
     """Return the socket, under another descriptor if the loop refuses to watch this one.
 
     If a program closes a socket and not its transport, asyncio keeps the number for that transport.
@@ -130,5 +135,5 @@ def _unclaimed(sock: socket.socket, loop: asyncio.AbstractEventLoop) -> socket.s
         loop.remove_reader(sock.fileno())
     except RuntimeError:
         with sock:
-            return _unclaimed(sock.dup(), loop)
+            return unclaimed(sock.dup(), loop)
     return sock
