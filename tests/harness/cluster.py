@@ -610,4 +610,5 @@ _OPERATIONS: dict[str, Callable[..., object]] = {
     "free_space": _set_free_space,
     "move": _move,
     "plan": _plan,
+    "abort_plan": lambda node: node.abort_plan(),
 }

@@ -431,6 +431,10 @@ class EngineNode(DaemonNode, Wiring):
         )
         self.engine.proposals.submit(self.planned.command(request), self._patience())
 
+    def abort_plan(self) -> None:
+        """Withdraw a planned change that has not begun, without waiting for that."""
+        self.engine.proposals.submit(self.planned.command(None), self._patience())
+
     def entries_applied(self) -> None:
         """Let every other node cache no applied entry: logs here are shorter than the cache."""
         super().entries_applied()

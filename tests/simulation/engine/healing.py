@@ -306,6 +306,16 @@ class Healing:
         elif view.conf.joint and not leader.raft.prs.auto_leave:
             world.operate(leader.id, "finalize")
             self.run.after_step()
+        elif isinstance(leader, EngineNode) and not view.conf.joint and self._blocks(leader):
+            world.operate(leader.id, "abort_plan")
+            self.run.after_step()
+
+    def _blocks(self, leader: EngineNode) -> bool:
+        """Return whether a promotion is postponed for a change that waits for a lost node."""
+        planned, lost = leader.planned.request, self.run.excluded
+        if planned is None or lost.isdisjoint(planned.voters):
+            return False
+        return bool(leader.raft.prs.awaiting_promotion - {*planned.learners, *lost})
 
     def _stop_removed_nodes(self) -> None:
         """Stop removed nodes, which could disturb the cluster without PreVote and CheckQuorum.
