@@ -8,6 +8,8 @@ import stat
 from struct import Struct, unpack
 from typing import Final, NamedTuple
 
+from raftwire._transport._interrupts import raise_if_interrupt
+
 _UCRED: Final = Struct("iII")
 _SO_PEERGROUPS: Final = 59
 _GROUPS_BYTES_MAX: Final = 1024
@@ -41,11 +43,13 @@ def credentials_of(sock: socket.socket) -> Credentials:
             _, uid, count, *groups = _XUCRED.unpack(raw)
             return Credentials(0, uid, frozenset(groups[:count]))
         pid, uid, gid = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, option, _UCRED.size))
-    except OSError:
+    except OSError as error:
+        raise_if_interrupt(error)
         return Credentials(0, -1, frozenset())
     try:
         more = sock.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _GROUPS_BYTES_MAX)
-    except OSError:
+    except OSError as error:
+        raise_if_interrupt(error)
         more = b""  # More groups than that, or another kernel: only the first one counts.
     return Credentials(pid, uid, frozenset({gid, *unpack(f"{len(more) // 4}I", more)}))
 
@@ -58,7 +62,8 @@ def trusted_owner(directory: str) -> int | None:
     """
     try:
         found, parent = os.lstat(directory), os.stat(os.path.join(directory, os.pardir))
-    except OSError:
+    except OSError as error:
+        raise_if_interrupt(error)
         return None
     others_may_write = found.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
     if not stat.S_ISDIR(found.st_mode) or others_may_write or parent.st_mode & stat.S_IWOTH:

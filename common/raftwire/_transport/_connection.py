@@ -13,6 +13,7 @@ from weakref import ref
 
 from raftwire._transport._attempts import Failover, abandoned, not_greeted, not_taken
 from raftwire._transport._channel import Channel
+from raftwire._transport._interrupts import raise_if_interrupt
 from raftwire._transport._socket import (
     NO_SIGPIPE,
     RECEIVE_BYTES,
@@ -21,7 +22,6 @@ from raftwire._transport._socket import (
     connect,
     connect_limit,
     numeric_addresses,
-    raise_if_interrupt,
     resolve,
     tcp_socket,
 )

@@ -6,7 +6,8 @@ import asyncio
 import socket
 from typing import Final
 
-from raftwire._transport._socket import NO_SIGPIPE, RECEIVE_BYTES, raise_if_interrupt
+from raftwire._transport._interrupts import raise_if_interrupt
+from raftwire._transport._socket import NO_SIGPIPE, RECEIVE_BYTES
 
 _PAUSE_BYTES: Final = 64 * 1024
 _RESUME_BYTES: Final = 16 * 1024

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import os
 import select
-import signal
 import socket
 from contextlib import ExitStack
 from errno import EACCES, EAGAIN, ECONNREFUSED, ENOENT, EPERM, errorcode
-from functools import partial
-from types import BuiltinMethodType, FrameType
+from types import BuiltinMethodType
 from typing import Any, Final
 
+from raftwire._transport._interrupts import raise_if_interrupt
 from raftwire.credentials import credentials_of, trusted_owner
 from raftwire.endpoints import InProcess, Url, is_url
 from raftwire.errors import AdminError, Code
@@ -29,61 +28,10 @@ _UNPROVEN_CONNECT_S: Final = 0.3
 _KEEPALIVE: Final = {"TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 """Ends connections to a vanished host that the client itself does not ping."""
 
-_SOCKET_PACKAGES: Final = ("raftwire", "gevent", "eventlet", "socks")
-"""The packages in whose code a socket's own errors are known to be raised."""
-
-_CO_VARARGS: Final = 0x04
-"""As in ``inspect``, which is slow to import."""
-
 _HUNG_UP: Final[int] = getattr(select, "POLLRDHUP", 0) | getattr(select, "POLLHUP", 0)
 """Linux reports the end of a TCP stream only as the first, which other systems lack."""
 
 Address = tuple[socket.AddressFamily, Any]
-
-
-def raise_if_interrupt(error: OSError, transfer: object = None) -> None:
-    """Raise an exception again that is the program's, such as an alarm's ``TimeoutError``.
-
-    ``transfer`` is the socket's ``send`` or ``recv`` that was called, whose result may be lost.
-    """
-    frames, trace = [], error.__traceback__
-    while trace is not None and (trace := trace.tb_next) is not None:
-        frames.append(trace.tb_frame)
-    module = frames[-1].f_globals.get("__name__", "") if frames else __name__
-    is_known = module.partition(".")[0] in _SOCKET_PACKAGES
-    is_timeout = isinstance(error, TimeoutError) and error.errno is None
-    if is_timeout and error.args != ("timed out",) and (is_known or transfer is not None):
-        raise error  # A ``gevent.Timeout`` or another thread raises it without a handler.
-    if frames and (
-        isinstance(transfer, BuiltinMethodType)  # A method in C has no frames of its own.
-        or any(map(_has_frame_argument, frames))
-        or (not is_known and _has_installed_handler(frames))
-    ):
-        raise error
-
-
-def _has_frame_argument(frame: FrameType) -> bool:
-    """Return whether a function was called like a signal handler, which may uninstall itself."""
-    code, values = frame.f_code, frame.f_locals
-    arguments = [values.get(name) for name in code.co_varnames[: code.co_argcount]]
-    if code.co_flags & _CO_VARARGS:
-        rest = values.get(code.co_varnames[code.co_argcount + code.co_kwonlyargcount])
-        arguments += rest if isinstance(rest, tuple) else ()
-    return FrameType in map(type, arguments)
-
-
-def _has_installed_handler(frames: list[FrameType]) -> bool:
-    """Return whether a frame runs an installed handler, which may have deleted its arguments."""
-    # Code with ``*args`` may be that of a decorator, which also wraps the socket.
-    codes = [frame.f_code for frame in frames if not frame.f_code.co_flags & _CO_VARARGS]
-    if not codes:
-        return False
-    for handler in filter(callable, map(signal.getsignal, signal.valid_signals())):
-        function = handler.func if isinstance(handler, partial) else handler
-        code = getattr(function, "__code__", getattr(type(function).__call__, "__code__", None))
-        if code in codes:
-            return True
-    return False
 
 
 def resolve(url: Url, flags: int = 0) -> list[Address]:

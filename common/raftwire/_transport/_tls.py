@@ -11,6 +11,7 @@ import ssl
 from contextlib import suppress
 from typing import Final, NoReturn
 
+from raftwire._transport._interrupts import raise_if_interrupt
 from raftwire.errors import AdminError, Code, LocalError
 from raftwire.limits import ALPN_PROTOCOL
 
@@ -64,9 +65,11 @@ class Certificates:
     def _file_stamps(self) -> list[tuple[int, int, int]]:
         stamp = []
         for path in filter(None, (self._cacert, self._cert, self._key)):
-            with suppress(OSError):
+            try:
                 found = os.stat(path)
                 stamp.append((found.st_ino, found.st_ctime_ns, found.st_size))
+            except OSError as error:
+                raise_if_interrupt(error)
         return stamp
 
     def _load(self) -> ssl.SSLContext:
@@ -74,6 +77,7 @@ class Certificates:
             try:
                 open(path, "rb").close()
             except OSError as error:
+                raise_if_interrupt(error)
                 raise LocalError(f"{path} cannot be read: {error.strerror}") from None
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -82,12 +86,14 @@ class Certificates:
         else:
             try:
                 context.load_verify_locations(self._cacert)
-            except OSError:
+            except OSError as error:
+                raise_if_interrupt(error)
                 raise LocalError(f"{self._cacert} holds no CA certificate in PEM format") from None
         if self._cert is not None:
             try:
                 context.load_cert_chain(self._cert, self._key, self._refuse_password)
             except OSError as error:
+                raise_if_interrupt(error)
                 raise LocalError(self._unusable_pair(error)) from None
         return context
 

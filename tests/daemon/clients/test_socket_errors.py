@@ -4,6 +4,7 @@ import asyncio
 import errno
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 from contextlib import suppress
@@ -12,6 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftwire import AdminError, AsyncClient, Client
+from raftwire._transport._tls import Certificates
 from tests.harness.processes import DEADLINE, wait_for
 
 
@@ -142,3 +144,37 @@ def test_an_error_without_errno_only_ends_an_async_connection(single, monkeypatc
 
     assert all(isinstance(result, AdminError) for result in asyncio.run(program()))
     assert not caplog.records
+
+
+def alarm(_number, _frame):
+    raise TimeoutError("too slow")
+
+
+def alarm_after(name, skipped=0):
+    def hook(_frame, event, function):
+        nonlocal skipped
+        if event == "c_return" and function.__name__ == name and (skipped := skipped - 1) < 0:
+            signal.raise_signal(signal.SIGUSR1)
+
+    signal.signal(signal.SIGUSR1, alarm)
+    sys.setprofile(hook)
+
+
+@pytest.mark.parametrize("skipped", [0, 1])
+def test_an_alarm_ends_the_check_of_the_server(single, skipped):
+    with Client(single) as client:
+        alarm_after("getsockopt", skipped)
+        with pytest.raises(TimeoutError, match="too slow"):
+            client.kv.get("k")
+
+
+@pytest.mark.parametrize("step", ["stat", "open", "load_verify_locations", "load_cert_chain"])
+def test_an_alarm_is_not_blamed_on_a_certificate(monkeypatch, step):
+    def load_file(*_):
+        signal.raise_signal(signal.SIGUSR1)
+
+    for name in ("load_verify_locations", "load_cert_chain"):
+        monkeypatch.setattr(ssl.SSLContext, name, load_file if name == step else Mock())
+    alarm_after(step)
+    with pytest.raises(TimeoutError, match="too slow"):
+        Certificates(__file__, __file__, None, None)
