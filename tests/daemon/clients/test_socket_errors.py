@@ -1,17 +1,22 @@
 """The OSError of a socket becomes an AdminError, and that of a signal handler does not."""
 
 import asyncio
+import ctypes
 import errno
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 from contextlib import suppress
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
 
 from raftwire import AdminError, AsyncClient, Client
+from raftwire._transport._socket import connect
+from raftwire._transport._tls import Certificates
 from tests.harness.processes import DEADLINE, wait_for
 
 
@@ -142,3 +147,66 @@ def test_an_error_without_errno_only_ends_an_async_connection(single, monkeypatc
 
     assert all(isinstance(result, AdminError) for result in asyncio.run(program()))
     assert not caplog.records
+
+
+def alarm(_number, _frame):
+    raise TimeoutError("too slow")
+
+
+def alarm_after(name, skipped=0):
+    def hook(_frame, event, function):
+        nonlocal skipped
+        if event == "c_return" and function.__name__ == name and (skipped := skipped - 1) < 0:
+            signal.raise_signal(signal.SIGUSR1)
+
+    signal.signal(signal.SIGUSR1, alarm)
+    sys.setprofile(hook)
+
+
+@pytest.mark.parametrize("skipped", [0, 1])
+def test_an_alarm_ends_the_check_of_the_server(single, skipped):
+    with Client(single) as client:
+        alarm_after("getsockopt", skipped)
+        with pytest.raises(TimeoutError, match="too slow"):
+            client.kv.get("k")
+
+
+@pytest.mark.parametrize("step", ["stat", "open", "load_verify_locations", "load_cert_chain"])
+def test_an_alarm_is_not_blamed_on_a_certificate(monkeypatch, step):
+    def load_file(*_):
+        signal.raise_signal(signal.SIGUSR1)
+
+    for name in ("load_verify_locations", "load_cert_chain"):
+        monkeypatch.setattr(ssl.SSLContext, name, load_file if name == step else Mock())
+    alarm_after(step)
+    with pytest.raises(TimeoutError, match="too slow"):
+        Certificates(__file__, __file__, None, None)
+
+
+def test_a_timeout_from_another_thread_ends_a_connect(single):
+    set_error = ctypes.pythonapi.PyErr_SetNone
+
+    class Path(str):
+        # Python raises it in the running function, here os.fsencode, and adds no frame.
+        encode = staticmethod(partial(set_error, ctypes.py_object(TimeoutError)))
+
+    with pytest.raises(TimeoutError):
+        connect(Path(single))
+
+
+@pytest.mark.parametrize("expected", [TimeoutError, AdminError])
+def test_an_alarm_is_found_in_the_error_of_a_proxy(single, monkeypatch, expected):
+    def negotiate(*_):
+        try:
+            if expected is TimeoutError:
+                signal.raise_signal(signal.SIGUSR1)
+            raise TimeoutError("timed out")
+        except OSError as cause:
+            error = OSError("the proxy failed")
+            error.socket_err = cause
+            raise error from None
+
+    signal.signal(signal.SIGUSR1, alarm)
+    monkeypatch.setattr(socket.socket, "connect", negotiate)
+    with Client(single, timeout=0.01) as client, pytest.raises(expected):
+        client.kv.get("k")
