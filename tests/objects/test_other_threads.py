@@ -356,7 +356,8 @@ def test_a_child_can_use_a_class_that_a_thread_was_preparing_at_the_fork():
 
 
 FORK_IN_C = """
-import ctypes, os, raftd.objects
+import _imp, ctypes, os, raftd.objects
+_imp.acquire_lock()  # Python 3.14 releases it in the child, and aborts if it is not held.
 if not ctypes.pythonapi.fork():
     ctypes.pythonapi.PyOS_AfterFork_Child()
     os._exit(0)
