@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 from functools import partial
 from types import BuiltinMethodType, FrameType
 from typing import Final
@@ -19,13 +20,18 @@ def raise_if_interrupt(error: OSError, transfer: object = None) -> None:
 
     ``transfer`` is the socket's ``send`` or ``recv`` that was called, whose result may be lost.
     """
+    if isinstance(cause := getattr(error, "socket_err", None), OSError):
+        raise_if_interrupt(cause)  # PySocks wraps every OSError of a connect.
     frames, trace = [], error.__traceback__
     while trace is not None and (trace := trace.tb_next) is not None:
         frames.append(trace.tb_frame)
-    module = frames[-1].f_globals.get("__name__", "") if frames else __name__
-    is_known = module.partition(".")[0] in _SOCKET_PACKAGES
+    is_known = not frames or _package_of(frames[-1]) in _SOCKET_PACKAGES
     is_timeout = isinstance(error, TimeoutError) and error.errno is None
-    if is_timeout and error.args != ("timed out",) and (is_known or transfer is not None):
+    if (
+        is_timeout
+        and error.args != ("timed out",)
+        and (is_known or transfer is not None or not any(map(_may_be_wrapper, frames)))
+    ):
         raise error  # A ``gevent.Timeout`` or another thread raises it without a handler.
     if frames and (
         isinstance(transfer, BuiltinMethodType)  # A method in C has no frames of its own.
@@ -33,6 +39,18 @@ def raise_if_interrupt(error: OSError, transfer: object = None) -> None:
         or (not is_known and _has_installed_handler(frames))
     ):
         raise error
+
+
+def _package_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def _may_be_wrapper(frame: FrameType) -> bool:
+    """Return whether a frame may be that of a mock, or of an unknown wrapper of sockets."""
+    package = _package_of(frame)
+    return package == "unittest" or not (
+        package in _SOCKET_PACKAGES or package in sys.stdlib_module_names
+    )
 
 
 def _has_frame_argument(frame: FrameType) -> bool:

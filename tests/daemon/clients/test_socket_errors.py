@@ -1,6 +1,7 @@
 """The OSError of a socket becomes an AdminError, and that of a signal handler does not."""
 
 import asyncio
+import ctypes
 import errno
 import signal
 import socket
@@ -8,11 +9,13 @@ import ssl
 import subprocess
 import sys
 from contextlib import suppress
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
 
 from raftwire import AdminError, AsyncClient, Client
+from raftwire._transport._socket import connect
 from raftwire._transport._tls import Certificates
 from tests.harness.processes import DEADLINE, wait_for
 
@@ -178,3 +181,32 @@ def test_an_alarm_is_not_blamed_on_a_certificate(monkeypatch, step):
     alarm_after(step)
     with pytest.raises(TimeoutError, match="too slow"):
         Certificates(__file__, __file__, None, None)
+
+
+def test_a_timeout_from_another_thread_ends_a_connect(single):
+    set_error = ctypes.pythonapi.PyErr_SetNone
+
+    class Path(str):
+        # Python raises it in the running function, here os.fsencode, and adds no frame.
+        encode = staticmethod(partial(set_error, ctypes.py_object(TimeoutError)))
+
+    with pytest.raises(TimeoutError):
+        connect(Path(single))
+
+
+@pytest.mark.parametrize("expected", [TimeoutError, AdminError])
+def test_an_alarm_is_found_in_the_error_of_a_proxy(single, monkeypatch, expected):
+    def negotiate(*_):
+        try:
+            if expected is TimeoutError:
+                signal.raise_signal(signal.SIGUSR1)
+            raise TimeoutError("timed out")
+        except OSError as cause:
+            error = OSError("the proxy failed")
+            error.socket_err = cause
+            raise error from None
+
+    signal.signal(signal.SIGUSR1, alarm)
+    monkeypatch.setattr(socket.socket, "connect", negotiate)
+    with Client(single, timeout=0.01) as client, pytest.raises(expected):
+        client.kv.get("k")
