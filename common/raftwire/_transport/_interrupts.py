@@ -46,10 +46,10 @@ def _package_of(frame: FrameType) -> str:
 
 
 def _may_be_wrapper(frame: FrameType) -> bool:
-    """Return whether a frame runs code that a program may have put around a socket, or a mock."""
+    """Return whether a frame may be that of a mock, or of an unknown wrapper of sockets."""
     package = _package_of(frame)
     return package == "unittest" or not (
-        package == "raftwire" or package in sys.stdlib_module_names
+        package in _SOCKET_PACKAGES or package in sys.stdlib_module_names
     )
 
 
