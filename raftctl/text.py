@@ -78,3 +78,13 @@ def change_text(before: Iterable[int], after: Iterable[int]) -> str:
     """Return ``1,2,3 -> 1,3``, or the one list when nothing changes."""
     old, new = format_ids(before), format_ids(after)
     return f"{old} -> {new}" if old != new else f"{old} (unchanged)"
+
+
+def cluster_version_text(versions: admin_pb2.VersionStatus) -> str:
+    """Return the cluster version, and which members keep it from being raised."""
+    text = f"cluster version {versions.cluster_version}"
+    if versions.cluster_version >= versions.cluster_version_max:
+        return text
+    obstacles = ", ".join(f"node {m.id} {m.obstacle}" for m in versions.members if m.obstacle)
+    why = f"held back: {obstacles}" if obstacles else "the leader raises it next"
+    return f"{text} of {versions.cluster_version_max}; {why}"

@@ -1,21 +1,13 @@
-"""Describes the cluster version, for ``raftctl status`` and ``raftctl doctor``."""
+"""Describes the cluster version, for ``raftctl doctor``."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from raftctl.text import cluster_version_text as cluster_version_text
+
 if TYPE_CHECKING:
     from raftwire.proto.admin_pb2 import VersionStatus
-
-
-def cluster_version_text(versions: VersionStatus) -> str:
-    """Return the cluster version, and which members keep it from being raised."""
-    text = f"cluster version {versions.cluster_version}"
-    if versions.cluster_version >= versions.cluster_version_max:
-        return text
-    obstacles = ", ".join(f"node {m.id} {m.obstacle}" for m in versions.members if m.obstacle)
-    why = f"held back: {obstacles}" if obstacles else "the leader raises it next"
-    return f"{text} of {versions.cluster_version_max}; {why}"
 
 
 def cluster_version_advice(versions: VersionStatus) -> str:

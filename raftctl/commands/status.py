@@ -6,12 +6,18 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from raftctl.command import command, option
-from raftctl.commands.cluster_version import cluster_version_text
 from raftctl.errors import CtlError, ExitCode
 from raftctl.options import FROM_ZERO, WATCH, Settings
 from raftctl.output import Styled, format_bytes, format_ms
 from raftctl.session import Session, repeat
-from raftctl.text import config_label, config_text, health_text, print_reasons, yes
+from raftctl.text import (
+    cluster_version_text,
+    config_label,
+    config_text,
+    health_text,
+    print_reasons,
+    yes,
+)
 from raftwire import admin
 from raftwire.message_json import to_dict
 from raftwire.proto.admin_pb2 import PeerStatus
