@@ -323,14 +323,15 @@ def test_the_os_error_of_a_handler_ends_a_blocking_call(cluster, fail_after):
             client.kv.put("k", "")
 
 
-def test_a_tcp_connection_gets_a_descriptor_that_a_stale_transport_claims(cluster):
+@pytest.mark.parametrize("way", ["unix", "tls"])
+def test_a_connection_gets_a_descriptor_that_a_stale_transport_claims(cluster, way):
     async def program():
         ours, theirs = socket.socketpair()
         theirs.close()
         with ours:
             reader, writer = await asyncio.open_connection(sock=ours)
             await reader.read()
-        async with AsyncClient(cluster.url(1), timeout=DEADLINE, **cluster.files) as client:
+        async with cluster.by(way).client(AsyncClient, 1, timeout=DEADLINE) as client:
             await client.kv.put("k", "")
         writer.close()
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import socket
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 
@@ -118,17 +117,3 @@ def test_a_closed_connection_is_freed_without_the_collector(single):
         return weakref.ref(link)
 
     assert asyncio.run(program())() is None
-
-
-def test_a_connection_gets_a_descriptor_that_a_stale_transport_claims(single):
-    async def program():
-        ours, theirs = socket.socketpair()
-        theirs.close()
-        with ours:
-            reader, writer = await asyncio.open_connection(sock=ours)
-            await reader.read()
-        async with AsyncClient(single, timeout=DEADLINE) as client:
-            await client.kv.put("k", "")
-        writer.close()
-
-    asyncio.run(program())
