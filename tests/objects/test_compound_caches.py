@@ -1,6 +1,7 @@
 """A cache that consists of several attributes is right after any order of reads and calls."""
 
 import random
+from functools import cached_property
 
 import pytest
 from sortedcontainers import SortedList
@@ -201,3 +202,42 @@ def test_a_cache_with_a_part_that_cannot_be_saved_is_hidden_from_calls_alone(mem
         assert run_read(one.machine.state, "square", [n], {}) == n * n
     assert one.call("done") == 0
     assert caplog.text.count("an object in Ranking._sorted has changed") == 1
+
+
+class Journal(raftd.Replicated):
+    def __init__(self):
+        self.lines = ["a", "b"]
+        self._done = self._reads = 0
+
+    _upper = cached_property(lambda self: [])
+    _table = cached_property(lambda self: {"a": 1})
+
+    @raftd.readonly
+    def upper(self):
+        self._upper.extend(line.upper() for line in self.lines[self._done :])
+        self._done = len(self.lines)
+        return self._upper[:]
+
+    @raftd.readonly
+    def count(self):
+        self._reads += self._table["a"]
+        return self._reads
+
+    @raftd.replicated
+    def seen(self):
+        return [self._done, self._reads]
+
+
+def test_a_cached_property_that_reads_extend_goes_with_its_cursor(member):
+    one = member(Journal, 4)
+    for _ in range(2):
+        assert [run_read(one.machine.state, "upper", [], {}) for _ in range(2)] == [["A", "B"]] * 2
+        assert one.call("seen") == [0, 0]
+
+
+def test_a_constant_cached_property_is_no_part_of_a_cache(member):
+    one = member(Journal, 4)
+    assert [run_read(one.machine.state, "count", [], {}) for _ in range(3)] == [1, 1, 1]
+    table = one.root._table
+    one.call("seen")
+    assert one.root._table is table

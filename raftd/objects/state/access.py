@@ -16,7 +16,6 @@ from dataclasses import replace
 from functools import partial, wraps
 from typing import Any, Final
 
-from raftd.objects.format.calls import join
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.format.features import applying, refuse_probe, using
 from raftd.objects.format.placeholders import hand_over
@@ -39,7 +38,8 @@ from raftd.objects.state.base import (
 )
 from raftd.objects.state.equality import are_equal
 from raftd.objects.state.state import Attribute, State
-from raftd.objects.state.unsaved import Unsaved
+from raftd.objects.state.ties import Ties
+from raftd.objects.state.unsaved import Unsaved, outline
 from raftd.objects.state.visits import (
     LARGE_ITEMS,
     Aids,
@@ -73,7 +73,7 @@ class Watch:
     """
 
     __slots__ = (
-        "_bypassed",
+        "_getters",
         "_groups",
         "_hidden",
         "_is_fresh",
@@ -81,8 +81,8 @@ class Watch:
         "_seen",
         "_setter",
         "_state",
+        "_ties",
         "_traces",
-        "_unsaved",
         "_used",
         "_visits",
     )
@@ -93,10 +93,10 @@ class Watch:
         self._setter = setter
         self._used: dict[Attribute, Stateful] = {}  # Those that had no trace before.
         self._seen: set[Attribute] = set()  # All private ones that it has used.
-        self._bypassed: set[Attribute] = set()  # Assigned by a hook that does not call ours.
+        self._getters: tuple[set[Attribute], ...] = ()  # The same for each running getter.
         self._traces: set[Trace] = set()
         self._visits: dict[Attribute, Visit] = {}
-        self._unsaved: dict[Attribute, Unsaved] = {}
+        self._ties: Ties | None = None
         self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it has assigned to the others.
         # For the attributes with aliases: the former values of all of them.
         self._groups: dict[Attribute, dict[tuple[State, Attribute], Saved]] = {}
@@ -116,6 +116,14 @@ class Watch:
     def _see(self, key: Attribute) -> None:
         self._seen.add(key)
         self._state.watches.add(self)
+        for used in self._getters:
+            used.add(key)
+
+    @property
+    def ties(self) -> Ties:
+        if self._ties is None:
+            self._ties = Ties(self._state)
+        return self._ties
 
     def former(self, key: Attribute, value: Any) -> Any:
         """Return a value without the changes that this read is making in it meanwhile."""
@@ -136,7 +144,7 @@ class Watch:
         changed, hidden_visits = set(), {}
         for key, visit in self._visits.items():
             if visit.is_costly and key in self._used:
-                advice.warn_of_cost(_where(state, *key))
+                advice.warn_of_cost(advice.where(state, *key))
             if not (paths := visit.end()):
                 continue
             changed.add(key)
@@ -155,15 +163,15 @@ class Watch:
             after = private.present(instance, key[1])
             if (is_same := are_equal(before, after)) or _serves_process(state, before, after):
                 if not is_same:
-                    advice.warn_of_trace(_where(state, *key))
+                    advice.warn_of_trace(advice.where(state, *key))
                 if not (is_same and self._hand_over(instance, key)):
                     state.untraced.pop(key, None)
                 changed.discard(key)
             elif self._setter:
                 changed.add(key)
-                advice.warn_of_setter(_where(state, key[0], self._setter), key[1])
+                advice.warn_of_setter(advice.where(state, key[0], self._setter), key[1])
             else:
-                advice.warn_of_read(_where(state, *key))
+                advice.warn_of_read(advice.where(state, *key))
         for key in changed.intersection(self._groups):
             for (holder, alias), saved in self._groups[key].items():
                 holder.untraced[alias] = (saved.copy,)
@@ -171,15 +179,13 @@ class Watch:
                 holder.traces[alias] = state.traces.get(key)
                 holder.read_aids.pop(alias, None)
                 holder.aliases.pop(alias, None)
-        if (len(self._seen) > 1 or self._unsaved) and not self._setter:
-            unhidden = self._tied_to_bypassed() if self._bypassed else []
+        if ((ties := self._ties) or len(self._seen) > 1) and not self._setter:
+            is_tied = ties is not None and ties.find(self._seen.union(self._groups))
             caches.note_parts(state, self._seen)
-            tied = self._tied_to_unsaved() if self._unsaved else []
             if self._is_fresh:
-                self._keep_whole(is_tied=bool(tied or unhidden))
-            state.unhidden.update(unhidden)
-            for key in tied:
-                state.traces[key] = Trace(None, [], is_shared=True)
+                self._keep_whole(is_tied=is_tied)
+            if ties:
+                ties.reveal()
         for key, visit in hidden_visits.items():
             state.untraced[key] = (visit.undo(),)
 
@@ -190,27 +196,6 @@ class Watch:
                 other._use(instance, key)
                 return True
         return False
-
-    def _tied_to_unsaved(self) -> list[Attribute]:
-        """Return the filled attributes that must stay so, since an unsaved part has changed too."""
-        state = self._state
-        keys = self._seen.union(self._groups).intersection(state.untraced) - state.from_setters
-        filled = [key for key in keys if not ((trace := state.traces.get(key)) and trace.is_shared)]
-        changed = filled and [key for key, each in self._unsaved.items() if each.take_change()]
-        for key in changed:
-            advice.warn_of_unsaved(
-                _where(state, *key), ", ".join(sorted(name for _, name in filled))
-            )
-        return filled if changed else []
-
-    def _tied_to_bypassed(self) -> list[Attribute]:
-        """Return the filled attributes that all reads must see, since they see an assigned one."""
-        state = self._state
-        filled = [key for key in self._seen - state.from_setters if key in state.untraced]
-        if filled or self._seen & state.handed_out:
-            for key in self._bypassed - state.handed_out:
-                advice.warn_of_bypass(_where(state, *key))
-        return filled
 
     def _keep_whole(self, *, is_tied: bool) -> None:
         """Let plain reads see the whole cache of a linearizable read, if they see a part of it."""
@@ -250,7 +235,7 @@ class Watch:
             if aids.unsaved is None:  # Of the former value: a reset drops what reads have added.
                 aids.unsaved = Unsaved(state.untraced.get(key, private.present(instance, key[1])))
             if aids.unsaved:
-                self._unsaved[key] = aids.unsaved
+                self.ties.unsaved[key] = aids.unsaved
             self._save_aliases(key)
             # An assignment by the program removes the former value without this lock.
             if self._hides(key) and (before := state.untraced.get(key)) is not None:
@@ -260,6 +245,21 @@ class Watch:
             elif private.present(instance, key[1]):
                 return self._lend(instance, key, fetch(instance, key[1]))
         return fetch(instance, key[1])
+
+    def get_cached(self, instance: Stateful, key: Attribute, fetch: _Fetch) -> Any:
+        """Return a cached property that is not stored."""
+        outer, ties, read_aids = self._getters, self.ties, self._state.read_aids
+        self._see(key)
+        if is_new := key[1] not in dict_of(instance):
+            self._getters += (ties.getters.setdefault(key, set()),)
+        try:
+            value = fetch(instance, key[1])
+        finally:
+            self._getters = outer
+        aids = ties.properties[key] = read_aids.get(key) or read_aids.setdefault(key, Aids())
+        if is_new or aids.outline is None:
+            aids.outline = outline([value])
+        return value
 
     def _lend(self, instance: Stateful, key: Attribute, value: Any) -> Any:
         state = self._state
@@ -456,19 +456,27 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
     if row is None:
         if watch := _watch_of(instance, state, (path, name)):
             return watch.get(instance, (path, name), fetch)
+        if (watch := _current.watch) and watch._state is state and _is_cached(instance, name):
+            return watch.get_cached(instance, (path, name), fetch)
         if state.read_aids and (path, name) not in state.untraced:
             _forget_aids(state, (path, name))
         return fetch(instance, name)
     if not row.startswith(OBJECT):
         state.link.require_sound()
-    if name[0] == "_" and (watch := _current.watch) is not None and watch._state is state:
+    watch = _current.watch
+    if watch and watch._state is state and (name[0] == "_" or _is_cached(instance, name)):
         watch._see((path, name))
     value = fetch(instance, name)
     if not is_scalar(value) and row[:1] != b"@" and state.initial is not None:
-        if (watch := _current.watch) is not None and watch._state is state:
+        if watch and watch._state is state:
             return watch.get_stored((path, name), value)
         state.handed_out.add((path, name))
     return value
+
+
+def _is_cached(instance: Stateful, name: str) -> bool:
+    declared = layout(type(instance))
+    return name in declared.caches and name not in declared.local
 
 
 def _forget_aids(state: State, key: Attribute) -> None:
@@ -613,7 +621,7 @@ def _note_hook(instance: Stateful, name: str) -> None:
         watch = _watch_of(instance, state, key)
         if watch and key not in state.untraced and key not in state.handed_out:
             watch._see(key)
-            watch._bypassed.add(key)
+            watch.ties.bypassed.add(key)
 
 
 def _assign_in_call(kind: Any, instance: Stateful, name: str, *value: Any) -> bool:
@@ -645,17 +653,13 @@ def _watch_of(instance: Stateful, state: State, key: Attribute) -> Watch | None:
     return None if name in declared.local or name in declared.caches else watch
 
 
-def _where(state: State, path: str, name: str) -> str:
-    return f"{type(state.objects['']).__name__}.{join(path, name)}"
-
-
 def _note_use_by_callback(
     instance: Stateful, state: State, key: Attribute, value: Any = None
 ) -> None:
     if key[1][:1] != "_" or key[1] in layout(type(instance)).local or isinstance(value, Stateful):
         return
-    applying.transaction.share(_where(state, *key), value)
+    applying.transaction.share(advice.where(state, *key), value)
     if private.belongs_to_process(value):
-        private.warn_if_guessed(_where(state, *key), type(value))
+        private.warn_if_guessed(advice.where(state, *key), type(value))
     else:
-        private.warn_of_guess(_where(state, *key), "is used by a callback")
+        private.warn_of_guess(advice.where(state, *key), "is used by a callback")

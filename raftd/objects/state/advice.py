@@ -3,7 +3,15 @@
 import logging
 from functools import lru_cache
 
+from raftd.objects.format.calls import join
+from raftd.objects.state.state import State
+
 _log = logging.getLogger("raftd")
+
+
+def where(state: State, path: str, name: str) -> str:
+    """Return the name of an attribute in a warning."""
+    return f"{type(state.objects['']).__name__}.{join(path, name)}"
 
 
 @lru_cache(1024)

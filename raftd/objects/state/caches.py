@@ -6,7 +6,6 @@ reads fill and use together are one cache, which is kept or reset as a whole.
 
 import logging
 from functools import lru_cache
-from types import BuiltinMethodType, MethodType, MethodWrapperType
 from typing import Any
 
 from raftd.objects.format.codec import decode
@@ -16,6 +15,7 @@ from raftd.objects.state.equality import are_equal
 from raftd.objects.state.private import belongs_to_process, is_resource, is_watched, present
 from raftd.objects.state.shapes import has_been
 from raftd.objects.state.state import Attribute, State
+from raftd.objects.state.unsaved import METHODS
 
 
 class WatchedAttributes(dict[str, Any]):
@@ -62,7 +62,7 @@ def is_lent(state: State, key: Attribute, value: Any, where: str) -> bool:
         return False
     if not callable(value) or key[1] in layout(type(state.objects[key[0]])).local:
         return True
-    is_method = type(value) in (MethodType, BuiltinMethodType, MethodWrapperType)
+    is_method = type(value) in METHODS
     target = type(value.__self__ if is_method else None)
     if not issubclass(target, Stateful):
         _warn_of_function(where)
@@ -114,7 +114,7 @@ def is_shared(state: State, key: Attribute, asking: object = None) -> bool:
 
 def note_parts(state: State, used: set[Attribute]) -> None:
     """Note that the attributes which one read has used are one cache, as far as they are filled."""
-    keys = {key for key in used if key in state.untraced or key in state.handed_out}
+    keys = set(filter(state.may_differ, used))
     group = keys.union(*(state.caches.get(key, ()) for key in keys))
     if len(group) > 1:
         state.caches.update(dict.fromkeys(group, group))
@@ -124,7 +124,7 @@ def is_filled(state: State, key: Attribute) -> bool:
     """Return whether the program's object has another value than a call would get."""
     row = state.row_of(*key)
     if row is None or key not in state.handed_out:
-        return key in state.untraced
+        return key in state.untraced or key in state.tied_properties
     with using_schemas(state.schemas):
         stored = () if row[:1] == b"@" else (decode(row),)
     return not are_equal(stored, present(state.objects[key[0]], key[1]))
@@ -135,6 +135,7 @@ def whole(state: State, keys: set[Attribute]) -> set[Attribute]:
     found = set(keys)
     for key in keys & state.caches.keys():
         left = (set(left_by_reads(state)) - state.from_setters) | state.handed_out
+        left |= state.tied_properties
         if (others := (state.caches[key] & left) - found) and is_filled(state, key):
             found |= others
     return found

@@ -144,7 +144,7 @@ def _note_used_caches(transaction: ObjectTransaction) -> None:
         used = {
             (path, name)
             for name in fetched | assigned
-            if name[0] == "_" or name in class_values(kind)
+            if name[0] == "_" or name in class_values(kind) or name in layout(kind).caches
         }
         if "__dict__" in fetched:  # It may have looked for an attribute that only reads create.
             used.update(
@@ -152,7 +152,7 @@ def _note_used_caches(transaction: ObjectTransaction) -> None:
                 for key, was in state.untraced.copy().items()
                 if key[0] == path and not was and key not in state.from_setters
             )
-        if filled := {key for key in used if key in state.untraced or key in state.handed_out}:
+        if filled := set(filter(state.may_differ, used)):
             transaction.stale += whole(state, filled)
 
 
@@ -323,6 +323,7 @@ class _Update:
         instance, row = state.objects[path], state.tables[path].rows[name]
         state.read_aids.pop((path, name), None)
         state.handed_out.discard((path, name))
+        state.tied_properties.discard((path, name))
         if name[0] == "_" and name not in state.shadowed.setdefault(path, {}):
             own = state.untraced.pop((path, name), None)
             state.shadowed[path][name] = self._value(instance, name) if own is None else own
@@ -364,6 +365,7 @@ class _Update:
             self._set(instance, name, *untraced)
             if name[0] != "_":  # Calls would get the value of the class, which is still filled.
                 state.untraced[path, name] = tuple(Saved(each).copy for each in untraced)
+        state.tied_properties.discard((path, name))
         value = self._value(instance, name) if name in layout(type(instance)).caches else ()
         if value and (name[0] != "_" or not survives_reset(state, (path, name), *value)):
             self._set(instance, name)

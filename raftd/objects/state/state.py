@@ -72,6 +72,7 @@ class State:
         self.untraced: dict[Attribute, tuple[Any, ...]] = {}
         self.from_setters: set[Attribute] = set()  # Those of them that are no caches.
         self.unhidden: set[Attribute] = set()  # Those that linearizable reads see all the same.
+        self.tied_properties: set[Attribute] = set()  # Cached ones that were filled with those.
         self.traces: dict[Attribute, Any] = {}  # For some of those; see `visits.Trace`.
         self.caches: dict[Attribute, set[Attribute]] = {}  # See `caches.note_parts`.
         self.read_aids: dict[Attribute, Any] = {}  # See `visits.Aids`.
@@ -87,6 +88,10 @@ class State:
     def has_traces(self) -> bool:
         """Whether the program's objects may differ from those that a call gets."""
         return bool(self.untraced or self.handed_out)
+
+    def may_differ(self, key: Attribute) -> bool:
+        """Return whether a read or the program may have changed this attribute."""
+        return key in self.untraced or key in self.handed_out or key in self.tied_properties
 
     def require_readable(self) -> None:
         """Raise if this thread may not read the stored data."""

@@ -22,7 +22,7 @@ PARTS_MAX: Final = 100
 """Only this many of the outermost parts of a value are looked at, so that no read pays for more."""
 
 _CONTAINERS: Final[tuple[Any, ...]] = (dict, list, tuple, set, deque)
-_METHODS: Final = (MethodType, BuiltinMethodType, MethodWrapperType)
+METHODS: Final = (MethodType, BuiltinMethodType, MethodWrapperType)
 _CONSTANT: Final = (PurePath, tzinfo, frozenset)
 """The first two cache things in themselves."""
 
@@ -35,24 +35,26 @@ class Unsaved:
         self._parts = [
             part for part in parts if _can_change(type(part)) and not is_watched(type(part))
         ]
-        self._outline = _outline(self._parts)
+        self._outline = outline(self._parts)
 
     def __bool__(self) -> bool:
         return bool(self._parts)
 
     def take_change(self) -> bool:
         """Return whether they have changed since the last call."""
-        before, self._outline = self._outline, _outline(self._parts)
+        before, self._outline = self._outline, outline(self._parts)
         return before != self._outline
 
 
 def _can_change(kind: Any) -> bool:
-    if kind in _METHODS or issubclass(kind, Queue):
+    if kind in METHODS or issubclass(kind, Queue):
         return True
     return is_data(kind) and not issubclass(kind, _CONSTANT)
 
 
-def _outline(values: list[Any]) -> list[Any]:
+def outline(values: list[Any]) -> list[Any]:
+    """Return something that differs once the outermost parts of these values have changed."""
+    values = [each for each in values if _metaclass(each).__hash__]
     return [part if is_scalar(part) else _mark(part) for part in _outermost(values, _can_change)]
 
 
@@ -81,7 +83,7 @@ def _bases(value: Any) -> list[Any]:
 
 
 def _inside(value: Any, count: int) -> Iterable[Any]:
-    if type(value) in _METHODS:
+    if type(value) in METHODS:
         return [value.__self__]
     found = list(slot_values(value))
     for base in _bases(value):

@@ -1,13 +1,14 @@
 """The usual private caches under all short sequences of steps, against the uncached answer."""
 
 import itertools
+import re
 import textwrap
 
 from raftd.objects.state.runner import run_read
 from tests.objects.changes.cluster import Cluster, Wrong
 
 _SOURCE = """
-import collections, decimal, queue, raftd
+import collections, decimal, functools, queue, raftd
 
 class Index:
     def __init__(self):
@@ -20,8 +21,28 @@ class Recent(dict):
 class Base(raftd.Replicated):
     pass
 
-class Root(Base):
+class WithProperties(Base):
     def __init__(self):
+        self._early
+
+    _lazy = functools.cached_property(lambda self: [])
+    lazy = functools.cached_property(lambda self: [])
+    _early = functools.cached_property(lambda self: [])
+    _lazy_index = functools.cached_property(lambda self: Index())
+
+    @functools.cached_property
+    def _built(self):
+        self._done = len(self.all)
+        return self.all[:]
+
+    @functools.cached_property
+    def size(self):
+        self._list[:] = self.all
+        return len(self.all)
+
+class Root({base}):
+    def __init__(self):
+        super().__init__()
         self.all = [0]
         self._ok, self._key, self._value, self._list = False, None, None, []
         self._memo = collections.OrderedDict()
@@ -58,6 +79,10 @@ _WITH_QUEUE = (
     "memo, key = {}, (k, len(self.all)); order = {}\n"
     "if key not in memo: memo[key] = self.all[k:]; order.put(key)\n"
     "if order.qsize() > 1: del memo[order.get()]\nreturn memo[key]"
+)
+_WITH_CURSOR = (
+    "items = self.{}; items.extend(self.all[self._done:]); self._done = len(self.all)\n"
+    "return items[k:]"
 )
 # A read that returns ``self.all[k:]``, and the ways in which a call keeps it right.
 PATTERNS = {
@@ -148,6 +173,37 @@ PATTERNS = {
         "self._done = len(self.all); return [*range(k, int(self._index.count))]",
         ("pass",),
     ),
+    **{
+        f"cursor and the cached property {name}": (
+            _WITH_CURSOR.format(name),
+            (
+                "pass",
+                "self._done",
+                f"self.{name}",
+                "self.find(0)",
+                f"self._done = 0; vars(self).pop('{name}', None)",
+                f"self.{name}.clear(); self._done = 0",
+            ),
+        )
+        for name in ("_lazy", "lazy", "_built")
+    },
+    "cursor and a cached property of __init__": (_WITH_CURSOR.format("_early"), ("pass",)),
+    "cursor and an undeclared index in a cached property": (
+        _WITH_CURSOR.format("_lazy_index.all"),
+        ("pass", "self._done", "self._done = 0; vars(self).pop('_lazy_index', None)"),
+    ),
+    "flag and a cached property": (
+        "if not self._ok: self._lazy.extend(self.all); self._ok = True\nreturn self._lazy[k:]",
+        ("if self._ok: self._lazy.append(n)", "self._ok = False; vars(self).pop('_lazy', None)"),
+    ),
+    "list that a cached property fills": (
+        "size = self.size; return self._list[k:size]",
+        ("vars(self).pop('size', None)", "vars(self).pop('size', None); self._list = []"),
+    ),
+    "memo beside a constant cached property": (
+        "return self._memo.setdefault(k, self.all[k:] + self._lazy)",
+        _ON_MEMO,
+    ),
     "memo beside a constant object": (
         "return self._memo.setdefault(k, self.all[k:] + self._index.all)",
         _ON_MEMO,
@@ -175,7 +231,8 @@ def _answer(node, way, k):
 def check(read, upkeep, length, member="", without=()):
     """Try all sequences of this length, before and after a call has stored parts of the cache."""
     read, upkeep = (textwrap.indent(each, " " * 8) for each in (read, upkeep))
-    cluster = Cluster(_SOURCE.format(read=read, upkeep=upkeep, member=member))
+    base = "WithProperties" if re.search(r"self\._?(lazy|early|built|size)", read) else "Base"
+    cluster = Cluster(_SOURCE.format(base=base, read=read, upkeep=upkeep, member=member))
     node = cluster.nodes[0]
     disks, digests = [node.checkpoint()], [node.digest]  # Of a member that is never read.
     for n in range(1, length + 2):

@@ -1,0 +1,73 @@
+"""Finds the attributes that a read has filled beside a change which linearizable reads see.
+
+Those must see them too: otherwise a cursor would go back while its index stays filled.
+"""
+
+from raftd.objects.state import advice
+from raftd.objects.state.caches import is_filled, survives_reset
+from raftd.objects.state.private import belongs_to_process, present
+from raftd.objects.state.state import Attribute, State
+from raftd.objects.state.unsaved import Unsaved, outline
+from raftd.objects.state.visits import Aids, Trace
+
+
+class Ties:
+    """The attributes that one read has used, and whose changes cannot be hidden."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self.bypassed: set[Attribute] = set()  # Assigned by a hook that does not call ours.
+        self.unsaved: dict[Attribute, Unsaved] = {}
+        self.properties: dict[Attribute, Aids] = {}  # Cached properties without a row.
+        self.getters: dict[Attribute, set[Attribute]] = {}  # What computing them has used.
+        self._unhidden: set[Attribute] = set()
+        self._kept: set[Attribute] = set()  # Beside a part that a snapshot cannot reset.
+
+    def find(self, used: set[Attribute]) -> bool:
+        """Return whether the read has tied any of the attributes that it has used."""
+        state = self._state
+        filled = used.intersection(state.untraced) - state.from_setters
+        stored = used & state.handed_out
+        if not (filled or stored):
+            return False
+        for key in self.bypassed - stored:
+            advice.warn_of_bypass(advice.where(state, *key))
+        lasting = self._join_properties(filled | stored)
+        if self.bypassed or not state.tied_properties.isdisjoint(self.properties):
+            self._unhidden = filled
+        if loose := {key for key in filled if not _is_shared(state, key)}:
+            lasting += [key for key, each in self.unsaved.items() if each.take_change()]
+            for key in lasting:
+                names = ", ".join(sorted(name for _, name in loose))
+                advice.warn_of_unsaved(advice.where(state, *key), names)
+                self._kept = loose
+        return bool(self._unhidden or self._kept)
+
+    def _join_properties(self, parts: set[Attribute]) -> list[Attribute]:
+        """Add the changed cached properties to the cache; return those that no reset removes."""
+        state, lasting = self._state, []
+        for key, aids in self.properties.items():
+            if key in state.tied_properties or key[0] not in state.objects:
+                continue
+            for value in present(state.objects[key[0]], key[1]):
+                before, aids.outline = aids.outline, outline([value])
+                if not aids.outline or belongs_to_process(value):
+                    continue
+                by_getter = parts.intersection(self.getters.get(key, ()))
+                if before == aids.outline and not any(is_filled(state, at) for at in by_getter):
+                    continue
+                if key[1][0] == "_" and survives_reset(state, key, value):
+                    lasting.append(key)
+                else:
+                    state.tied_properties.add(key)
+        return lasting
+
+    def reveal(self) -> None:
+        """Let later linearizable reads see the attributes that `find` has found."""
+        self._state.unhidden |= self._unhidden
+        for key in self._kept:
+            self._state.traces[key] = Trace(None, [], is_shared=True)
+
+
+def _is_shared(state: State, key: Attribute) -> bool:
+    return bool((trace := state.traces.get(key)) and trace.is_shared)
