@@ -124,6 +124,12 @@ def test_a_call_keeps_a_cursor_that_it_does_not_use(pattern, in_class):
 
 
 @pytest.mark.usefixtures("declared")
+def test_a_cached_view_is_reset_with_its_container():
+    read, upkeeps = caches.PATTERNS["cursor and the holder lazy_view"]
+    caches.check(read, upkeeps[1], 2)
+
+
+@pytest.mark.usefixtures("declared")
 def test_a_call_resets_a_cache_through_vars():
     read, _ = caches.PATTERNS["memo assigned"]
     caches.check(read, "vars(self)['_memo'].clear()", 1, "_memo = None")
@@ -241,3 +247,16 @@ def test_a_constant_cached_property_is_no_part_of_a_cache(member):
     table = one.root._table
     one.call("seen")
     assert one.root._table is table
+
+
+@pytest.mark.parametrize("local", [[], ["_upper"]])
+def test_a_warning_names_a_cached_property_that_is_reset_with_a_cache(member, caplog, local):
+    class Own(Journal, local=local):
+        pass
+
+    advice.warn_of_reset.cache_clear()
+    one = member(Own, 4)
+    one.root.upper()
+    one.call("seen")
+    assert one.root._upper == (["A", "B"] if local else [])
+    assert ("property Own._upper is reset" in caplog.text) == (not local)

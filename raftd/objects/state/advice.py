@@ -44,6 +44,17 @@ def warn_of_unsaved(where: str, names: str) -> None:
 
 
 @lru_cache(1024)
+def warn_of_reset(where: str) -> None:
+    _log.warning(
+        "the cached property %s is reset with the private attributes that reads fill beside it; if"
+        " it is a client or a counter, make it private and name it in local= of the class; if it"
+        " has a cursor, keep that inside its value, or in a private attribute that is not in"
+        " local= and that only read-only and replicated methods change",
+        where,
+    )
+
+
+@lru_cache(1024)
 def warn_of_trace(where: str) -> None:
     _log.warning(
         "a read-only method or a setter has changed %s, which is taken to belong to this process,"

@@ -10,12 +10,13 @@ from typing import Any
 
 from raftd.objects.format.codec import decode
 from raftd.objects.format.features import applying, using_schemas
+from raftd.objects.state import advice
 from raftd.objects.state.base import Scope, Stateful, dict_of, layout
 from raftd.objects.state.equality import are_equal
 from raftd.objects.state.private import belongs_to_process, is_resource, is_watched, present
 from raftd.objects.state.shapes import has_been
 from raftd.objects.state.state import Attribute, State
-from raftd.objects.state.unsaved import METHODS
+from raftd.objects.state.unsaved import METHODS, holds
 
 
 class WatchedAttributes(dict[str, Any]):
@@ -130,6 +131,18 @@ def is_filled(state: State, key: Attribute) -> bool:
     return not are_equal(stored, present(state.objects[key[0]], key[1]))
 
 
+def holders(state: State, keys: set[Attribute]) -> set[Attribute]:
+    """Return the cached properties that would keep the value of a tied one after its reset."""
+    return {
+        (path, other)
+        for path, name in keys & state.tied_properties
+        if (instance := state.objects.get(path)) is not None
+        for value in present(instance, name)
+        for other in layout(type(instance)).caches - layout(type(instance)).local - {name}
+        if holds(dict_of(instance).get(other), value)
+    }
+
+
 def whole(state: State, keys: set[Attribute]) -> set[Attribute]:
     """Return these attributes, and the other parts of the caches of those that are filled."""
     found = set(keys)
@@ -138,4 +151,6 @@ def whole(state: State, keys: set[Attribute]) -> set[Attribute]:
         left |= state.tied_properties
         if (others := (state.caches[key] & left) - found) and is_filled(state, key):
             found |= others
+            for other in others & state.tied_properties:
+                advice.warn_of_reset(advice.where(state, *other))
     return found

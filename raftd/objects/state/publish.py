@@ -38,7 +38,7 @@ from raftd.objects.state.base import (
     layout,
     removal,
 )
-from raftd.objects.state.caches import left_by_reads, of_replaced, survives_reset, whole
+from raftd.objects.state.caches import holders, left_by_reads, of_replaced, survives_reset, whole
 from raftd.objects.state.history import RowChange
 from raftd.objects.state.private import class_values
 from raftd.objects.state.shapes import is_record
@@ -122,7 +122,7 @@ def reset(
         for (path, name), value in filled.items() if filled else ():
             state.traces.pop((path, name), None)
             update._set(state.objects[path], name, *value)
-        for path, name in sorted(keys):
+        for path, name in sorted(keys | holders(state, keys)):
             if path in state.objects:
                 update.reset(path, name)
         update.run()

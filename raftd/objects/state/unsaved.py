@@ -4,19 +4,20 @@ A cache with such a part cannot be set aside as a whole, and its other parts mus
 alone: a cursor would go back while its index stays filled.
 """
 
+import gc
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, MappingView
 from contextlib import suppress
 from datetime import tzinfo
 from itertools import islice
 from pathlib import PurePath
 from queue import Queue
-from types import BuiltinMethodType, MethodType, MethodWrapperType
+from types import BuiltinMethodType, MappingProxyType, MethodType, MethodWrapperType
 from typing import Any, Final
 
 from raftd.objects.format import classes, standard_types
 from raftd.objects.format.codec import is_scalar
-from raftd.objects.state.private import is_data, is_watched, slot_values
+from raftd.objects.state.private import is_data, is_mutable, is_watched, slot_values
 
 PARTS_MAX: Final = 100
 """Only this many of the outermost parts of a value are looked at, so that no read pays for more."""
@@ -56,6 +57,13 @@ def outline(values: list[Any]) -> list[Any]:
     """Return something that differs once the outermost parts of these values have changed."""
     values = [each for each in values if _metaclass(each).__hash__]
     return [part if is_scalar(part) else _mark(part) for part in _outermost(values, _can_change)]
+
+
+def holds(value: Any, part: Any) -> bool:
+    """Return whether a mutable object, or a view of it, is among the outermost parts of a value."""
+    found = _outermost([[value]], _can_change)
+    views = [each for each in found if issubclass(type(each), (MappingView, MappingProxyType))]
+    return any(each is part for each in found + gc.get_referents(*views)) and is_mutable(part)
 
 
 def _mark(part: Any) -> tuple[Any, ...]:

@@ -14,6 +14,10 @@ class Index:
     def __init__(self):
         self.all, self.count = [], decimal.Decimal(0)
 
+class Search:
+    def __init__(self, items):
+        self.items = items
+
 class Recent(dict):
     def __init__(self):
         self.order = queue.Queue()
@@ -29,6 +33,11 @@ class WithProperties(Base):
     lazy = functools.cached_property(lambda self: [])
     _early = functools.cached_property(lambda self: [])
     _lazy_index = functools.cached_property(lambda self: Index())
+    _lazy_dict = functools.cached_property(lambda self: dict())
+    lazy_view = functools.cached_property(lambda self: self._lazy_dict.keys())
+    _lazy_search = functools.cached_property(lambda self: Search(self._lazy))
+    _lazy_outer = functools.cached_property(lambda self: [self._lazy_search])
+    _lazy_of_list = functools.cached_property(lambda self: Search(self._list))
 
     @functools.cached_property
     def _built(self):
@@ -192,6 +201,19 @@ PATTERNS = {
         _WITH_CURSOR.format("_lazy_index.all"),
         ("pass", "self._done", "self._done = 0; vars(self).pop('_lazy_index', None)"),
     ),
+    **{
+        f"cursor and the holder {holder}": (
+            f"new = dict.fromkeys(self.all[self._done:]); self.{fill}(new)\n"
+            f"self._done = len(self.all); return list(self.{holder})[k:]",
+            ("pass", "self._done"),
+        )
+        for fill, holder in (
+            ("_lazy.extend", "_lazy_search.items"),
+            ("_lazy.extend", "_lazy_outer[0].items"),
+            ("_lazy_dict.update", "lazy_view"),
+            ("_list.extend", "_lazy_of_list.items"),
+        )
+    },
     "flag and a cached property": (
         "if not self._ok: self._lazy.extend(self.all); self._ok = True\nreturn self._lazy[k:]",
         ("if self._ok: self._lazy.append(n)", "self._ok = False; vars(self).pop('_lazy', None)"),
