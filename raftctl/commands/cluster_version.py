@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raftctl.text import cluster_version_text as cluster_version_text
+from raftctl.text import cluster_version_text as cluster_version_text  # Released under this name.
 
 if TYPE_CHECKING:
     from raftwire.proto.admin_pb2 import VersionStatus

@@ -63,8 +63,7 @@ class Watch(Iterator[Change], AsyncIterator[Change]):
             print(change.kind, change.key, change.value)
 
     The iteration ends when the watch, or the object's node or client, is closed. It raises
-    `ChangesLost` if the watcher is too slow, if the member's state was replaced by a snapshot, and
-    for every change at cluster version 1.
+    `ChangesLost` if the watcher is too slow, or if the member's state was replaced by a snapshot.
 
     Args:
         target: A replicated object, or one of its attributes that is one.
