@@ -260,3 +260,44 @@ def test_a_warning_names_a_cached_property_that_is_reset_with_a_cache(member, ca
     one.call("seen")
     assert one.root._upper == (["A", "B"] if local else [])
     assert ("property Own._upper is reset" in caplog.text) == (not local)
+
+
+class Session:
+    sent = 0
+
+
+class Quotes(raftd.Replicated):
+    def __init__(self):
+        self._memo, self._last = {}, None
+
+    _session = cached_property(lambda self: Session())
+    _counts = cached_property(lambda self: {"sent": 0})
+
+    @raftd.readonly
+    def client_and_memo(self):
+        self._session.sent += 1
+        return self._memo.setdefault("id", self._session.sent)
+
+    @raftd.readonly
+    def client_and_scalar(self):
+        self._session.sent += 1
+        self._last = self._session.sent
+        return self._last
+
+    @raftd.readonly
+    def counter_and_memo(self):
+        self._counts["sent"] += 1
+        return self._memo.setdefault("id", self._counts["sent"])
+
+    @raftd.replicated
+    def forget(self):
+        self._memo.clear()
+        self._last = None
+
+
+@pytest.mark.parametrize("read", ["client_and_memo", "client_and_scalar", "counter_and_memo"])
+def test_a_call_keeps_a_cached_client_or_counter(member, read):
+    one = member(Quotes, 4)
+    for number in range(1, 4):
+        assert run_read(one.machine.state, read, [], {}) == number
+        one.call("forget")

@@ -36,7 +36,7 @@ def warn_of_read(where: str) -> None:
 def warn_of_unsaved(where: str, names: str) -> None:
     _log.warning(
         "an object in %s has changed and cannot be reset, so linearizable reads see what a"
-        " read-only method has done to %s, and a snapshot does not reset it; if that object is part"
+        " read-only method has done to %s, and a snapshot may not reset it; if that object is part"
         " of the same cache, replace it by a list or a dict, otherwise name it in local=",
         where,
         names,
@@ -47,7 +47,7 @@ def warn_of_unsaved(where: str, names: str) -> None:
 def warn_of_reset(where: str) -> None:
     _log.warning(
         "the cached property %s is reset with the private attributes that reads fill beside it; if"
-        " it is a client or a counter, make it private and name it in local= of the class; if it"
+        " it is not a cache, make it private and name it in local= of the class; if it"
         " has a cursor, keep that inside its value, or in a private attribute that is not in"
         " local= and that only read-only and replicated methods change",
         where,

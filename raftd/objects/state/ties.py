@@ -3,9 +3,12 @@
 Those must see them too: otherwise a cursor would go back while its index stays filled.
 """
 
+from typing import Any
+
+from raftd.objects.format.codec import is_scalar
 from raftd.objects.state import advice
 from raftd.objects.state.caches import is_filled, survives_reset
-from raftd.objects.state.private import belongs_to_process, present
+from raftd.objects.state.private import belongs_to_process, is_mutable, is_watched, present
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.unsaved import Unsaved, outline
 from raftd.objects.state.visits import Aids, Trace
@@ -32,31 +35,37 @@ class Ties:
             return False
         for key in self.bypassed - stored:
             advice.warn_of_bypass(advice.where(state, *key))
-        lasting = self._join_properties(filled | stored)
+        lasting = self._join_properties(filled, stored) if self.properties else []
         if self.bypassed or not state.tied_properties.isdisjoint(self.properties):
             self._unhidden = filled
         if loose := {key for key in filled if not _is_shared(state, key)}:
             lasting += [key for key, each in self.unsaved.items() if each.take_change()]
             for key in lasting:
-                names = ", ".join(sorted(name for _, name in loose))
-                advice.warn_of_unsaved(advice.where(state, *key), names)
+                _warn(state, key, loose)
                 self._kept = loose
         return bool(self._unhidden or self._kept)
 
-    def _join_properties(self, parts: set[Attribute]) -> list[Attribute]:
+    def _join_properties(self, filled: set[Attribute], stored: set[Attribute]) -> list[Attribute]:
         """Add the changed cached properties to the cache; return those that no reset removes."""
-        state, lasting = self._state, []
-        for key, aids in self.properties.items():
-            if key in state.tied_properties or key[0] not in state.objects:
-                continue
-            for value in present(state.objects[key[0]], key[1]):
+        state, parts, lasting = self._state, filled | stored, []
+        has_cursor = any(not is_mutable(value) for key in parts for value in _value(state, key))
+        for key in self.properties.keys() - state.tied_properties:
+            aids = self.properties[key]
+            for value in _value(state, key):
+                by_getter = any(is_filled(state, at) for at in parts & self.getters.get(key, set()))
+                if not (by_getter or has_cursor or filled - state.unhidden):
+                    continue
                 before, aids.outline = aids.outline, outline([value])
                 if not aids.outline or belongs_to_process(value):
                     continue
-                by_getter = parts.intersection(self.getters.get(key, ()))
-                if before == aids.outline and not any(is_filled(state, at) for at in by_getter):
+                if before == aids.outline and not by_getter:
                     continue
-                if key[1][0] == "_" and survives_reset(state, key, value):
+                self._unhidden = filled
+                if not (by_getter or has_cursor):
+                    continue  # It may be a counter beside a memo, which must not begin anew.
+                if not (is_scalar(value) or is_watched(type(value))):  # It may be a client.
+                    _warn(state, key, parts)
+                elif key[1][0] == "_" and survives_reset(state, key, value):
                     lasting.append(key)
                 else:
                     state.tied_properties.add(key)
@@ -71,3 +80,12 @@ class Ties:
 
 def _is_shared(state: State, key: Attribute) -> bool:
     return bool((trace := state.traces.get(key)) and trace.is_shared)
+
+
+def _value(state: State, key: Attribute) -> tuple[Any, ...]:
+    return present(state.objects[key[0]], key[1]) if key[0] in state.objects else ()
+
+
+def _warn(state: State, key: Attribute, others: set[Attribute]) -> None:
+    names = ", ".join(sorted(name for _, name in others))
+    advice.warn_of_unsaved(advice.where(state, *key), names)

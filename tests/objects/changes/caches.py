@@ -199,7 +199,12 @@ PATTERNS = {
     "cursor and a cached property of __init__": (_WITH_CURSOR.format("_early"), ("pass",)),
     "cursor and an undeclared index in a cached property": (
         _WITH_CURSOR.format("_lazy_index.all"),
-        ("pass", "self._done", "self._done = 0; vars(self).pop('_lazy_index', None)"),
+        ("pass",),
+    ),
+    "seen items and a cached property": (
+        "self._lazy.extend(n for n in self.all if n not in self._memo)\n"
+        "self._memo.update(dict.fromkeys(self.all)); return self._lazy[k:]",
+        ("pass",),
     ),
     **{
         f"cursor and the holder {holder}": (
