@@ -1,6 +1,7 @@
 """A cache that consists of several attributes is right after any order of reads and calls."""
 
 import random
+from decimal import Decimal
 from functools import cached_property
 
 import pytest
@@ -124,6 +125,20 @@ def test_a_call_keeps_a_cursor_that_it_does_not_use(pattern, in_class):
 
 
 @pytest.mark.usefixtures("declared")
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        "seen items and the cached property _lazy",
+        "seen items and the cached property _early",
+        "cursor and an undeclared index of __init__",
+        "cursor, a list and a cached property",
+    ],
+)
+def test_a_snapshot_treats_a_cached_property_and_its_cursor_alike(pattern):
+    caches.check(caches.PATTERNS[pattern][0], "pass", 2)
+
+
+@pytest.mark.usefixtures("declared")
 def test_a_cached_view_is_reset_with_its_container():
     read, upkeeps = caches.PATTERNS["cursor and the holder lazy_view"]
     caches.check(read, upkeeps[1], 2)
@@ -141,6 +156,11 @@ def test_a_class_with_its_own_getattribute_can_assign_a_cache(pattern):
     read, upkeeps = caches.PATTERNS[pattern]
     for upkeep in upkeeps:
         caches.check(read, upkeep, 1, caches.OWN_LOOKUP)
+
+
+@pytest.mark.usefixtures("declared")
+def test_a_snapshot_resets_a_list_that_a_linearizable_read_has_extended():
+    caches.check(caches.PATTERNS["cursor and a list"][0], "pass", 1, caches.INHERITED_LOOKUP)
 
 
 @pytest.mark.usefixtures("declared")
@@ -268,7 +288,7 @@ class Session:
 
 class Quotes(raftd.Replicated):
     def __init__(self):
-        self._memo, self._last = {}, None
+        self._memo, self._last, self._rate = {}, None, Decimal(1)
 
     _session = cached_property(lambda self: Session())
     _counts = cached_property(lambda self: {"sent": 0})
@@ -289,13 +309,20 @@ class Quotes(raftd.Replicated):
         self._counts["sent"] += 1
         return self._memo.setdefault("id", self._counts["sent"])
 
+    @raftd.readonly
+    def counter_and_stored(self):
+        return self._rate and self.counter_and_memo()
+
     @raftd.replicated
     def forget(self):
+        self._rate += 1
         self._memo.clear()
         self._last = None
 
 
-@pytest.mark.parametrize("read", ["client_and_memo", "client_and_scalar", "counter_and_memo"])
+@pytest.mark.parametrize(
+    "read", ["client_and_memo", "client_and_scalar", "counter_and_memo", "counter_and_stored"]
+)
 def test_a_call_keeps_a_cached_client_or_counter(member, read):
     one = member(Quotes, 4)
     for number in range(1, 4):

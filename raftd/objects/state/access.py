@@ -94,7 +94,7 @@ class Watch:
         self._used: dict[Attribute, Stateful] = {}  # Those that had no trace before.
         self._seen: set[Attribute] = set()  # All private ones that it has used.
         self._getters: tuple[set[Attribute], ...] = ()  # The same for each running getter.
-        self._traces: set[Trace] = set()
+        self._traces: dict[Trace, Attribute] = {}
         self._visits: dict[Attribute, Visit] = {}
         self._ties: Ties | None = None
         self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it has assigned to the others.
@@ -134,8 +134,9 @@ class Watch:
 
     def _end(self) -> None:
         state = self._state
-        for trace in () if self._is_fresh else self._traces:
-            trace.after_read()
+        for trace, key in list(self._traces.items()):
+            if not self._is_fresh or not self._hides(key):  # Else it has changed only a copy.
+                trace.after_read()
         for key, instance in self._used.items():
             state.traces.pop(key, None)
             for value in private.present(instance, key[1]) if key in state.untraced else ():
@@ -331,7 +332,7 @@ class Watch:
             return False
         trace = self._state.traces.get(key)
         if trace is not None and trace not in self._traces:
-            self._traces.add(trace)
+            self._traces[trace] = key
             caches.is_shared(self._state, key, self)
         kind: Any = type(self._state.objects.get(key[0]))
         if kind.__getattribute__ is not get_attribute:

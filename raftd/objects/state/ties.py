@@ -48,7 +48,11 @@ class Ties:
     def _join_properties(self, filled: set[Attribute], stored: set[Attribute]) -> list[Attribute]:
         """Add the changed cached properties to the cache; return those that no reset removes."""
         state, parts, lasting = self._state, filled | stored, []
-        has_cursor = any(not is_mutable(value) for key in parts for value in _value(state, key))
+        has_cursor = any(
+            not is_mutable(value) and is_filled(state, key)
+            for key in parts
+            for value in _value(state, key)
+        )
         for key in self.properties.keys() - state.tied_properties:
             aids = self.properties[key]
             for value in _value(state, key):
@@ -61,12 +65,12 @@ class Ties:
                 if before == aids.outline and not by_getter:
                     continue
                 self._unhidden = filled
-                if not (by_getter or has_cursor):
-                    continue  # It may be a counter beside a memo, which must not begin anew.
-                if not (is_scalar(value) or is_watched(type(value))):  # It may be a client.
-                    _warn(state, key, parts)
-                elif key[1][0] == "_" and survives_reset(state, key, value):
+                if key[1][0] == "_" and survives_reset(state, key, value):
                     lasting.append(key)
+                elif not (by_getter or has_cursor):
+                    continue  # It may be a counter beside a memo, which must not begin anew.
+                elif not (is_scalar(value) or is_watched(type(value))):  # It may be a client.
+                    _warn(state, key, parts)
                 else:
                     state.tied_properties.add(key)
         return lasting

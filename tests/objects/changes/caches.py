@@ -27,11 +27,12 @@ class Base(raftd.Replicated):
 
 class WithProperties(Base):
     def __init__(self):
-        self._early
+        self._early, self._early_index
 
     _lazy = functools.cached_property(lambda self: [])
     lazy = functools.cached_property(lambda self: [])
     _early = functools.cached_property(lambda self: [])
+    _early_index = functools.cached_property(lambda self: Index())
     _lazy_index = functools.cached_property(lambda self: Index())
     _lazy_dict = functools.cached_property(lambda self: dict())
     lazy_view = functools.cached_property(lambda self: self._lazy_dict.keys())
@@ -201,16 +202,29 @@ PATTERNS = {
         _WITH_CURSOR.format("_lazy_index.all"),
         ("pass",),
     ),
-    "seen items and a cached property": (
-        "self._lazy.extend(n for n in self.all if n not in self._memo)\n"
-        "self._memo.update(dict.fromkeys(self.all)); return self._lazy[k:]",
+    "cursor and an undeclared index of __init__": (
+        _WITH_CURSOR.format("_early_index.all"),
         ("pass",),
+    ),
+    **{
+        f"seen items and the cached property {name}": (
+            f"self.{name}.extend(n for n in self.all if n not in self._memo)\n"
+            f"self._memo.update(dict.fromkeys(self.all)); return self.{name}[k:]",
+            ("pass",),
+        )
+        for name in ("_lazy", "_lazy_index.all", "_early", "_early_index.all")
+    },
+    "cursor, a list and a cached property": (
+        "new = self.all[self._done:]; self._list.extend(new); self._lazy.extend(new)\n"
+        "self._done = len(self.all); return max(self._list, self._lazy, key=len)[k:]",
+        ("pass", "self._done"),
     ),
     **{
         f"cursor and the holder {holder}": (
             f"new = dict.fromkeys(self.all[self._done:]); self.{fill}(new)\n"
             f"self._done = len(self.all); return list(self.{holder})[k:]",
-            ("pass", "self._done"),
+            # A helper around a private list may be a client, so no call resets it.
+            ("pass",) if fill == "_list.extend" else ("pass", "self._done"),
         )
         for fill, holder in (
             ("_lazy.extend", "_lazy_search.items"),
@@ -262,15 +276,19 @@ def check(read, upkeep, length, member="", without=()):
     cluster = Cluster(_SOURCE.format(base=base, read=read, upkeep=upkeep, member=member))
     node = cluster.nodes[0]
     disks, digests = [node.checkpoint()], [node.digest]  # Of a member that is never read.
-    for n in range(1, length + 2):
+    for n in range(1, length + 4):
         node.apply(b'["add",[%d],{},[]]' % n)
         disks.append(node.checkpoint())
         digests.append(node.digest)
     possible = [step for step in _STEPS if step not in without]
+    # A linearizable read extends the filled cache before a snapshot resets it.
+    ending = [
+        step for step in ("call", "linearizable 0", "snapshot", "plain 0") if step in possible
+    ]
     for first, *steps in itertools.product((0, 1), *[possible] * length):
         n = first
         node.restart(disks[n].clone())
-        for step in (*steps, *_READS):
+        for step in (*steps, *_READS, *ending):
             n += step in ("call", "snapshot")
             if step == "call":
                 node.apply(b'["add",[%d],{},[]]' % n)
