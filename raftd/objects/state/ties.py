@@ -48,11 +48,7 @@ class Ties:
     def _join_properties(self, filled: set[Attribute], stored: set[Attribute]) -> list[Attribute]:
         """Add the changed cached properties to the cache; return those that no reset removes."""
         state, parts, lasting = self._state, filled | stored, []
-        has_cursor = any(
-            not is_mutable(value) and is_filled(state, key)
-            for key in parts
-            for value in _value(state, key)
-        )
+        has_cursor = any(_is_cursor(state, key, one) for key in parts for one in _value(state, key))
         for key in self.properties.keys() - state.tied_properties:
             aids = self.properties[key]
             for value in _value(state, key):
@@ -80,6 +76,18 @@ class Ties:
         self._state.unhidden |= self._unhidden
         for key in self._kept:
             self._state.traces[key] = Trace(None, [], is_shared=True)
+
+
+def _is_cursor(state: State, key: Attribute, value: Any) -> bool:
+    """Return whether a value is immutable, and not the one that a call would get."""
+    if is_mutable(value):
+        return False
+    if state.row_of(*key) is None:
+        return is_filled(state, key)
+    aids: Aids = state.read_aids.setdefault(key, Aids())
+    if not aids.compared or aids.compared[0] is not value:  # Its row may be large.
+        aids.compared = value, is_filled(state, key)
+    return aids.compared[1]
 
 
 def _is_shared(state: State, key: Attribute) -> bool:

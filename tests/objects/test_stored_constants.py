@@ -1,0 +1,63 @@
+"""Repeated reads do not decode a large stored value that cannot change."""
+
+from functools import cached_property
+
+import pytest
+
+import raftd
+from raftd.objects.state import caches, publish
+from raftd.objects.state.runner import run_read
+from raftd.objects.state.visits import LARGE_ITEMS
+
+VALUES = {
+    "frozenset": lambda first: frozenset([first, *range(9, 9 + LARGE_ITEMS)]),
+    "bytes": lambda first: bytes([first] * (1 + LARGE_ITEMS)),
+    "set": lambda first: {first, *range(9, 9 + LARGE_ITEMS)},
+}
+
+
+class Filter(raftd.Replicated):
+    def __init__(self):
+        self._memo = {}
+
+    _limit = cached_property(lambda self: 3)
+    _hits = cached_property(lambda self: [])
+
+    @raftd.replicated
+    def block(self, kind, number):
+        self.blocked = self._blocked = VALUES[kind](number)
+
+    @raftd.readonly
+    def has(self, name, number, beside):
+        BESIDE[beside](self)
+        return number in getattr(self, name)
+
+
+BESIDE = {
+    "nothing": lambda self: None,
+    "constant": lambda self: self._limit,
+    "counter": lambda self: self._hits.append(1),
+    "memo": lambda self: self._memo.setdefault(0, self._limit),
+}
+
+
+@pytest.mark.parametrize("kind", VALUES)
+@pytest.mark.parametrize("beside", BESIDE)
+@pytest.mark.parametrize("name", ["blocked", "_blocked"])
+@pytest.mark.parametrize("way", ["plain", "linearizable"])
+def test_a_lookup_decodes_nothing(member, monkeypatch, kind, beside, name, way):
+    def has(number):
+        args = [name, number, beside]
+        return (
+            one.root.has(*args) if way == "plain" else run_read(one.machine.state, "has", args, {})
+        )
+
+    one = member(Filter, 4)
+    for number in (1, 2):
+        one.call("block", kind, number)
+        assert has(number)
+        with monkeypatch.context() as patch:
+            for module in (caches, publish):
+                patch.setattr(module, "decode", lambda row: pytest.fail("it was decoded again"))
+            assert has(number)
+            assert not has(number - 1)
