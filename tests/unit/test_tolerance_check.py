@@ -22,5 +22,5 @@ def test_counting_every_connected_voter_is_found_out(handicap, monkeypatch):
     monkeypatch.setattr(tolerance, "HANDICAPS", [handicap])
     monkeypatch.setattr(run, "check_tolerance", partial(tolerance.check_tolerance, share=1))
     seeds = (seed for seed in range(2000) if draw(seed).mode == "engine")
-    violation = next(filter(None, (run.Run(seed).run().violation for seed in seeds)))
-    assert "no write succeeds" in str(violation)
+    # Promotions rest on the same judgement, so other checks may fail at earlier seeds.
+    assert any("no write succeeds" in str(run.Run(seed).run().violation) for seed in seeds)
