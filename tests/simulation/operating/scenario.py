@@ -104,8 +104,18 @@ class OperatorRun(HandicappedRun):
                 self._check_done(answer.response.member_change)
             elif served:
                 self.require_service("change_serves", 2, "after the command, but one did before")
+        if self._conf.joint and rng.random() < 0.5:
+            self._lose_majority()
         self._check_advice()
         self._tidy_up()
+
+    def _lose_majority(self):
+        """Stop the old or the new voters from committing: the advice differs between the two."""
+        voters = sorted(self.rng.choice(self._conf.quorums()))
+        lost = self.rng.sample(voters, len(voters) - majority(len(voters)) + 1)
+        self.tell(f"kill {lost}")
+        for node_id in lost:
+            self.kill(node_id)
 
     def _fault(self, newcomers):
         rng = self.rng
