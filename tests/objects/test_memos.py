@@ -32,3 +32,8 @@ def test_an_earlier_removal_spares_a_cache_of_init():
 @pytest.mark.parametrize("function", memos.FUNCTIONS)
 def test_a_cached_function_acts_within_the_call_or_is_named(function):
     memos.compare_function(function)
+
+
+@pytest.mark.parametrize("case", memos.LISTENER_CASES, ids=str)
+def test_a_listener_is_called_or_its_container_is_named(case):
+    memos.compare_listeners(*case)

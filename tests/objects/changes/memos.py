@@ -198,6 +198,39 @@ def compare_function(function):
                 raise
 
 
+_LISTENERS_SOURCE = """
+import collections, raftd
+class Root(raftd.Replicated, local={local}):
+    def __init__(self): self._topics = collections.defaultdict(list, a=[lambda _: None])
+    def tidy(self, topic): {statement}
+    look, option = raftd.readonly(tidy), property(None, tidy)
+    @raftd.replicated
+    def run(self):
+        for listener in self._topics.get("a", ()): listener(1)
+"""
+LISTENER_CASES = list(
+    product(
+        ("self._topics['b']", "self._topics[topic].pop()", "self._topics.clear()"),
+        ("read", "setter"),
+        ("private", "local"),
+    )
+)
+
+
+def compare_listeners(statement, author, place):
+    """A listener that is added after such a change is called, or a warning asks for ``local``."""
+    local = ["_topics"] * (place == "local")
+    cluster = Cluster(_LISTENERS_SOURCE.format(statement=statement, local=local))
+    node, heard = cluster.nodes[0], []
+    node.program.enter()
+    with patch(f"raftd.objects.state.advice.warn_of_{author}") as warning:
+        node.root.look("a") if author == "read" else setattr(node.root, "option", "a")
+    node.root._topics["a"].append(heard.append)
+    cluster.call(node, "run")
+    if not heard and (local or not warning.called):
+        raise Wrong("the listener is lost")
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for case in CASES:
@@ -205,6 +238,8 @@ def trials():
     yield "a removed cache is filled at the start.", compare_prefilled, ()
     for function in FUNCTIONS:
         yield f"calls use a cached {function}.", compare_function, (function,)
+    for case in LISTENER_CASES:
+        yield "a listener is added after {} in a {}; {}.".format(*case), compare_listeners, case
     for case in KEPT_CASES:
         yield "a cached {} meets a call with {}; {}.".format(*case), compare_kept, case
     for case in CACHED_CASES:
