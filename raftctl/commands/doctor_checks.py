@@ -506,7 +506,10 @@ def check_down(facts: DownNode) -> list[Finding]:
     elif causes := list(_causes(facts, start)):
         return [*causes, Finding("raftd", FAIL, _split(text)[0], "see above")]
     elif facts.data is not None:
-        text = f"{text.rstrip('.')}. Nothing keeps it from starting"
+        text = (
+            f"{text.rstrip('.')}. Nothing keeps it from starting, as far as its files show. "
+            "The code of an embedded node is not checked, so read that program's log"
+        )
     elif facts.stopped is None and facts.others:
         text += f" This host has nodes in {', '.join(facts.others)}"
         advice = "name the node that you mean: raftctl doctor --id N"

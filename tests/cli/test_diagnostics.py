@@ -198,6 +198,7 @@ def test_doctor_of_nodes_that_are_down(cluster: Cluster, tmp_path: Path) -> None
 
     out = diagnose(node.data_dir).out.splitlines()
     assert "Nothing keeps it from starting" in out[0]
+    assert "embedded node is not checked" in out[0]
     assert out[1].strip() == f"raftd --config {file} --id 2"
     assert sum("listens at" in line for line in out) == 2
     ran = run_ctl("-s", str(tmp_path / "7.sock"), "doctor", "--data-dir", str(node.data_dir))
