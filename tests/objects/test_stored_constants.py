@@ -1,5 +1,6 @@
 """Repeated reads do not decode a large stored value that cannot change."""
 
+from dataclasses import dataclass, field
 from functools import cached_property
 
 import pytest
@@ -61,3 +62,25 @@ def test_a_lookup_decodes_nothing(member, monkeypatch, kind, beside, name, way):
                 patch.setattr(module, "decode", lambda row: pytest.fail("it was decoded again"))
             assert has(number)
             assert not has(number - 1)
+
+
+@pytest.mark.usefixtures("declared")
+def test_a_change_inside_an_item_of_a_large_frozenset_is_undone(member):
+    @raftd.storable
+    @dataclass(unsafe_hash=True)
+    class Tag:
+        number: int
+        uses: int = field(default=0, compare=False)
+
+    class Tags(raftd.Replicated):
+        def __init__(self):
+            self.all = frozenset(map(Tag, range(LARGE_ITEMS + 1)))
+
+        @raftd.readonly
+        def use(self):
+            first = min(self.all, key=lambda tag: tag.number)
+            first.uses += 1
+            return first.uses
+
+    state = member(Tags, 4).machine.state
+    assert [run_read(state, "use", [], {}) for _ in range(3)] == [1, 1, 1]

@@ -292,9 +292,11 @@ class Watch:
         may_lend = self._is_fresh and key not in self._state.handed_out  # It may have grown since.
         if visit.value is value if visit else may_lend and is_large(value):
             return self.visit(key, value, can_reload=True)
-        # As with a large set, a change inside an item goes unnoticed.
-        if not (may_lend and type(value) in (frozenset, bytes) and len(value) > LARGE_ITEMS):
-            self._state.handed_out.add(key)
+        if may_lend and type(value) in (frozenset, bytes) and len(value) > LARGE_ITEMS:
+            aids = self._state.read_aids.setdefault(key, Aids())
+            if type(value) is bytes or aids.is_constant(value):
+                return value
+        self._state.handed_out.add(key)
         return value
 
     def visit(self, key: Attribute, value: Any, *, can_reload: bool = False) -> Any:

@@ -134,9 +134,9 @@ class Aids:
         self.for_aliases: Saved | None = None  # Of a large value, for reads through other names.
         self._constant: Any = _ABSENT
 
-    def is_constant(self, value: tuple[Any, ...]) -> bool:
-        """Return whether nothing in a tuple can change; only the first read looks at all of it."""
-        if value is not self._constant and _is_constant(value):
+    def is_constant(self, value: tuple[Any, ...] | frozenset[Any]) -> bool:
+        """Return whether no item can change; only the first read looks at all of them."""
+        if value is not self._constant and all(map(_is_constant, value)):
             self._constant = value
         return value is self._constant
 
