@@ -12,6 +12,7 @@ from raftd.objects.state.visits import LARGE_ITEMS
 
 VALUES = {
     "frozenset": lambda first: frozenset([first, *range(9, 9 + LARGE_ITEMS)]),
+    "frozenset of tuples": lambda first: frozenset([first, *enumerate(range(LARGE_ITEMS))]),
     "bytes": lambda first: bytes([first] * (1 + LARGE_ITEMS)),
     "set": lambda first: {first, *range(9, 9 + LARGE_ITEMS)},
 }
