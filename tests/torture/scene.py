@@ -343,17 +343,20 @@ class Scene(Cluster):
             node.signal(signal.SIGCONT)
         node.kill()
 
-    def asked(self, what: Callable[[Client], object], seconds: float = DEADLINE) -> str:
+    def asked(self, what: Callable[[Client], object], seconds: float = DEADLINE, at=()) -> str:
         """Ask the group for something until it is done; return the last refusal, empty if none.
 
         For what an operator would try again: a leader that has just gone, a change under way.
+
+        Args:
+            at: The nodes to ask; by default all that are meant to answer.
         """
         end = time.monotonic() + seconds
         said = ""
         while True:
             try:
                 with Client(
-                    [str(self.nodes[i].socket) for i in self.answering()], timeout=5.0
+                    [str(self.nodes[i].socket) for i in at or self.answering()], timeout=5.0
                 ) as client:
                     what(client)
             except AdminError as error:

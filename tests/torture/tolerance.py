@@ -45,8 +45,10 @@ class StopTolerated(Fault):
         self.victims = self.rng.sample(counted, said.health.tolerance)
         self.note = f"{self.victims} by the word of node {said.id}; handicap: {handicap}"
         scene.strike(self.victims)
+        # A member that health does not count may lag by more than any timeout.
+        left = [node_id for node_id in counted if node_id not in self.victims]
         # A no-op is committed like any write, and leaves the checked history alone.
-        if refusal := scene.asked(lambda client: client.propose(b"", noop=True)):
+        if refusal := scene.asked(lambda client: client.propose(b"", noop=True), at=left):
             raise Violation("tolerance", f"no write succeeds without {self.note}: {refusal}")
         self.checked = True
 
