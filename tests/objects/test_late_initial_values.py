@@ -1,5 +1,7 @@
 """A member's initial values may be applied after calls that it had not seen when it sent them."""
 
+import pytest
+
 import raftd
 from raftd.objects.apply.persist import initial_values_command, shapes_command
 from raftd.objects.format.features import features_at
@@ -34,3 +36,33 @@ def test_they_add_nothing_to_an_object_that_has_taken_the_place_of_theirs():
         member.apply(command)
 
     assert member.records() == before
+
+
+class Outer(raftd.Replicated):
+    def __init__(self):
+        self.whole = Whole()
+        self.whole.spare = 0
+
+    @raftd.replicated
+    def run(self, statement):
+        exec(statement)
+
+
+@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize("place", ["self.whole", "self.whole.part", "self.whole.part.index"])
+@pytest.mark.parametrize("change", ["{} = raftd.ReplicatedCounter()", "{} = None", "del {}"])
+@pytest.mark.parametrize("first", ["spare = 1", "part.count = 1", "part.index.set('a', 1)"])
+def test_the_same_if_a_call_had_stored_a_part_of_that_object(version, place, change, first):
+    def records(*, is_late):
+        member = Member(Outer, version)
+        member.apply(b'["run",["self.whole.%s"],{},[]]' % first.encode())
+        commands = [
+            initial_values_command(member.root._raftd.state, features_at(version)),
+            b'["run",["%s"],{},[]]' % change.format(place).encode(),
+        ]
+        for command in reversed(commands) if is_late else commands:
+            member.apply(command)
+        assert not member.root._raftd.state.unstored
+        return [record for record in member.records() if record[0] != b"h"]  # Has the revision.
+
+    assert records(is_late=True) == records(is_late=False)

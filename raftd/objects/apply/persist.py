@@ -7,6 +7,7 @@ has removed. For ``s``, see `samples`.
 
 import re
 from collections.abc import Iterable
+from itertools import accumulate
 from struct import Struct
 from typing import Any, Final
 from zlib import crc32
@@ -204,7 +205,18 @@ def initial_values_command(state: State, features: Features) -> bytes | None:
         if features.typed_values or not is_typed((value.items or value.row).encode()):
             values.append(value.as_utf8() if features.utf8_text else value)
     values = _as_known(values, features)
+    if features.records_shapes:
+        values = _stored_owners(state, values) + values
     return initialize_command(values, utf8=features.utf8_text) if values else None
+
+
+def _stored_owners(state: State, values: list[shapes.Initial]) -> list[shapes.Initial]:
+    """Return the stored objects above these attributes, so that `initialize` sees a replacement."""
+    owners = {path for value in values for path in accumulate(value.path.split("."), join)}
+    return [
+        shapes.Initial(path, state.objects[path]._raftd_marker.decode(), None)
+        for path in sorted((owners & state.objects.keys()) - state.unstored)
+    ]
 
 
 def _checked(path: str, text: str, items: str | None) -> tuple[bytes, Any]:
