@@ -12,7 +12,6 @@ import sys
 import traceback
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
-from itertools import islice
 
 from tests.objects.changes import (
     attribute_hooks,
@@ -110,7 +109,10 @@ def _run_share(options, job):
     logging.disable()
     gc.set_threshold(20_000)
     count = wrong = 0
-    for name, seed, function, arguments in islice(_trials(options), job, None, options.jobs):
+    dealer = random.Random(0)  # In turn, one process would get all the long trials of caches.
+    for name, seed, function, arguments in _trials(options):
+        if dealer.randrange(options.jobs) != job:
+            continue
         count += 1
         try:
             function(*arguments)
