@@ -5,7 +5,9 @@ import pytest
 import raftd
 from raftd.objects.apply.persist import initial_values_command, shapes_command
 from raftd.objects.format.features import features_at
+from tests.objects.changes import late_values
 from tests.objects.members import Member
+from tests.objects.trials import each_trial
 
 
 class Part(raftd.Replicated):
@@ -66,3 +68,8 @@ def test_the_same_if_a_call_had_stored_a_part_of_that_object(version, place, cha
         return [record for record in member.records() if record[0] != b"h"]  # Has the revision.
 
     assert records(is_late=True) == records(is_late=False)
+
+
+@each_trial(late_values, "Dict.*Counter")
+def test_the_same_for_a_new_attribute_whoever_sends_it(declared, trial, arguments):
+    trial(*arguments)

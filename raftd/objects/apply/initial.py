@@ -10,7 +10,7 @@ from typing import Final
 from zlib import crc32
 
 from raftd.objects.apply import recording
-from raftd.objects.apply.persist import INITIAL_PATH
+from raftd.objects.apply.persist import INITIAL_PATH, stored_owners
 from raftd.objects.apply.recording import Features
 from raftd.objects.format.calls import initialize_command, join
 from raftd.objects.format.schemas import keeps_default
@@ -130,7 +130,7 @@ def values_command(state: State, paths: list[str]) -> bytes | None:
         if state.row(at) and INITIAL_PATH.fullmatch(at)
         if any(is_below(path, at) or is_below(at, path) for path in paths)
     ]
-    return initialize_command(values, utf8=True) if values else None
+    return initialize_command(stored_owners(state, values) + values, utf8=True) if values else None
 
 
 def _shapes_command(state: State, each: list[dict[str, int]], *, may_replace: bool) -> bytes | None:

@@ -206,11 +206,11 @@ def initial_values_command(state: State, features: Features) -> bytes | None:
             values.append(value.as_utf8() if features.utf8_text else value)
     values = _as_known(values, features)
     if features.records_shapes:
-        values = _stored_owners(state, values) + values
+        values = stored_owners(state, values) + values
     return initialize_command(values, utf8=features.utf8_text) if values else None
 
 
-def _stored_owners(state: State, values: list[shapes.Initial]) -> list[shapes.Initial]:
+def stored_owners(state: State, values: list[shapes.Initial]) -> list[shapes.Initial]:
     """Return the stored objects above these attributes, so that `initialize` sees a replacement."""
     owners = {path for value in values for path in accumulate(value.path.split("."), join)}
     return [
