@@ -10,9 +10,10 @@ from typing import Final
 from zlib import crc32
 
 from raftd.objects.apply import recording
-from raftd.objects.apply.persist import INITIAL_PATH, stored_owners
+from raftd.objects.apply.persist import INITIAL_PATH, initial_values_command
 from raftd.objects.apply.recording import Features
 from raftd.objects.format.calls import initialize_command, join
+from raftd.objects.format.features import SCHEMAS_VERSION, features_at
 from raftd.objects.format.schemas import keeps_default
 from raftd.objects.format.tables import DICT, OBJECT, STAMP, is_below, row_at
 from raftd.objects.state import shapes
@@ -123,14 +124,14 @@ def differing(state: State, each: Sequence[dict[str, int]]) -> list[str]:
 
 def values_command(state: State, paths: list[str]) -> bytes | None:
     """Return the command that stores these attributes, and the objects around them."""
-    values = [
-        shapes.unstored_value(state, at).as_utf8()
+    related = [
+        at
         for at in sorted(state.unstored)
         # A name that the command cannot express, as one with a dot, would be due for ever.
         if state.row(at) and INITIAL_PATH.fullmatch(at)
         if any(is_below(path, at) or is_below(at, path) for path in paths)
     ]
-    return initialize_command(stored_owners(state, values) + values, utf8=True) if values else None
+    return initial_values_command(state, features_at(SCHEMAS_VERSION), related)
 
 
 def _shapes_command(state: State, each: list[dict[str, int]], *, may_replace: bool) -> bytes | None:

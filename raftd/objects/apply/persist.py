@@ -197,20 +197,22 @@ def _as_known(values: list[shapes.Initial], features: Features) -> list[shapes.I
     return [value for value in found if VERSION not in (value.items or value.row)]
 
 
-def initial_values_command(state: State, features: Features) -> bytes | None:
-    """Return the command that stores the attributes that are not stored yet, and can be."""
+def initial_values_command(
+    state: State, features: Features, paths: Iterable[str] | None = None
+) -> bytes | None:
+    """Return the command that stores these unstored attributes, or all, as far as they can be."""
     values = []
-    for path in sorted(state.unstored):
+    for path in sorted(state.unstored if paths is None else paths):
         value = shapes.unstored_value(state, path)
         if features.typed_values or not is_typed((value.items or value.row).encode()):
             values.append(value.as_utf8() if features.utf8_text else value)
     values = _as_known(values, features)
     if features.records_shapes:
-        values = stored_owners(state, values) + values
+        values = _stored_owners(state, values) + values
     return initialize_command(values, utf8=features.utf8_text) if values else None
 
 
-def stored_owners(state: State, values: list[shapes.Initial]) -> list[shapes.Initial]:
+def _stored_owners(state: State, values: list[shapes.Initial]) -> list[shapes.Initial]:
     """Return the stored objects above these attributes, so that `initialize` sees a replacement."""
     owners = {path for value in values for path in accumulate(value.path.split("."), join)}
     return [
