@@ -12,7 +12,7 @@ from raftd.objects.format.codec import decode, hashable, is_tagged
 from raftd.objects.format.features import applying
 from raftd.objects.format.keys import key_of
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, SET, STAMP, Draft, Table, is_below
-from raftd.objects.state import caches, private, shapes
+from raftd.objects.state import advice, caches, private, shapes
 from raftd.objects.state.base import (
     BUILT_IN,
     VIEWS,
@@ -97,7 +97,7 @@ class ObjectTransaction:
         return f"{self.revision}.{self._count}"
 
     def where(self, path: str) -> str:
-        return f"{type(self.state.objects['']).__name__}.{path}"
+        return advice.where(self.state, "", path)
 
     def _view(self, path: str, marker: bytes) -> Any:
         view = VIEWS[marker](self.draft(path), self.where(path), self.stamp, self.state.string_keys)
