@@ -139,6 +139,12 @@ def test_a_snapshot_treats_a_cached_property_and_its_cursor_alike(pattern):
 
 
 @pytest.mark.usefixtures("declared")
+def test_a_call_resets_a_cached_index_with_its_seen_items():
+    read, upkeeps = caches.PATTERNS["seen items and the cached property _lazy"]
+    caches.check(read, upkeeps[1], 2)
+
+
+@pytest.mark.usefixtures("declared")
 def test_a_cached_view_is_reset_with_its_container():
     read, upkeeps = caches.PATTERNS["cursor and the holder lazy_view"]
     caches.check(read, upkeeps[1], 2)
@@ -286,7 +292,7 @@ class Session:
     sent = 0
 
 
-class Quotes(raftd.Replicated):
+class Quotes(raftd.Replicated, local=["_counts"]):
     def __init__(self):
         self._memo, self._last, self._rate = {}, None, Decimal(1)
 
@@ -323,7 +329,7 @@ class Quotes(raftd.Replicated):
 @pytest.mark.parametrize(
     "read", ["client_and_memo", "client_and_scalar", "counter_and_memo", "counter_and_stored"]
 )
-def test_a_call_keeps_a_cached_client_or_counter(member, read):
+def test_a_call_keeps_a_cached_client_and_a_local_counter(member, read):
     one = member(Quotes, 4)
     for number in range(1, 4):
         assert run_read(one.machine.state, read, [], {}) == number

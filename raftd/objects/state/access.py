@@ -575,6 +575,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
     if is_stored:
         if watch := _watch_of(instance, state, (path, name)):
             watch._see((path, name))
+            state.read_aids.setdefault((path, name), Aids()).is_assigned = True
         # First, or a linearizable read could clear the mark, and later ones would see the change.
         if is_plain := _is_plain(type(instance), name):
             _change(instance, name, *value)

@@ -8,7 +8,7 @@ from typing import Any
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.state import advice
 from raftd.objects.state.caches import is_filled, survives_reset
-from raftd.objects.state.private import belongs_to_process, is_mutable, is_watched, present
+from raftd.objects.state.private import belongs_to_process, is_watched, present
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.unsaved import Unsaved, outline
 from raftd.objects.state.visits import Aids, Trace
@@ -48,12 +48,13 @@ class Ties:
     def _join_properties(self, filled: set[Attribute], stored: set[Attribute]) -> list[Attribute]:
         """Add the changed cached properties to the cache; return those that no reset removes."""
         state, parts, lasting = self._state, filled | stored, []
-        has_cursor = any(_is_cursor(state, key, one) for key in parts for one in _value(state, key))
+        # Comparing the stored ones with their rows would cost each read their size.
+        has_cache = bool(filled) or any(_is_assigned(state, key) for key in stored)
         for key in self.properties.keys() - state.tied_properties:
             aids = self.properties[key]
             for value in _value(state, key):
                 by_getter = any(is_filled(state, at) for at in parts & self.getters.get(key, set()))
-                if not (by_getter or has_cursor or filled - state.unhidden):
+                if not (by_getter or has_cache):
                     continue
                 before, aids.outline = aids.outline, outline([value])
                 if not aids.outline or belongs_to_process(value):
@@ -63,9 +64,7 @@ class Ties:
                 self._unhidden = filled
                 if key[1][0] == "_" and survives_reset(state, key, value):
                     lasting.append(key)
-                elif not (by_getter or has_cursor):
-                    continue  # It may be a counter beside a memo, which must not begin anew.
-                elif not (is_scalar(value) or is_watched(type(value))):  # It may be a client.
+                elif not (is_scalar(value) or is_watched(type(value))):  # As in `Unsaved`.
                     _warn(state, key, parts)
                 else:
                     state.tied_properties.add(key)
@@ -78,16 +77,8 @@ class Ties:
             self._state.traces[key] = Trace(None, [], is_shared=True)
 
 
-def _is_cursor(state: State, key: Attribute, value: Any) -> bool:
-    """Return whether a value is immutable, and not the one that a call would get."""
-    if is_mutable(value):
-        return False
-    if state.row_of(*key) is None:
-        return is_filled(state, key)
-    aids: Aids = state.read_aids.setdefault(key, Aids())
-    if not aids.compared or aids.compared[0] is not value:  # Its row may be large.
-        aids.compared = value, is_filled(state, key)
-    return aids.compared[1]
+def _is_assigned(state: State, key: Attribute) -> bool:
+    return bool((aids := state.read_aids.get(key)) and aids.is_assigned)
 
 
 def _is_shared(state: State, key: Attribute) -> bool:

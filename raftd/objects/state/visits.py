@@ -128,7 +128,7 @@ class Aids:
         self.has_shared_parts: bool | None = None
         self.unsaved: Unsaved | None = None
         self.outline: list[Any] | None = None  # Of the value of a cached property.
-        self.compared: tuple[Any, bool] | None = None  # A value, and whether its row differs.
+        self.is_assigned = False  # By a read or a setter, though the attribute is stored.
         self.stand_ins: dict[Path, StandIn] = {}
         self.whole: Saved | None = None  # Comparing is faster than copying.
         self.for_aliases: Saved | None = None  # Of a large value, for reads through other names.

@@ -210,7 +210,7 @@ PATTERNS = {
         f"seen items and the cached property {name}": (
             f"self.{name}.extend(n for n in self.all if n not in self._memo)\n"
             f"self._memo.update(dict.fromkeys(self.all)); return self.{name}[k:]",
-            ("pass",),
+            ("pass", "len(self._memo)") if name == "_lazy" else ("pass",),
         )
         for name in ("_lazy", "_lazy_index.all", "_early", "_early_index.all")
     },
