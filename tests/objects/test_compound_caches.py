@@ -288,6 +288,47 @@ def test_a_warning_names_a_cached_property_that_is_reset_with_a_cache(member, ca
     assert ("property Own._upper is reset" in caplog.text) == (not local)
 
 
+class Words(raftd.Replicated):
+    def __init__(self):
+        self.all, self._memo = [], {}
+
+    _index = cached_property(lambda self: [])
+    _seen = cached_property(lambda self: set())
+
+    @raftd.readonly
+    def refresh(self):
+        self._index.extend(word for word in self.all if word not in self._seen)
+        self._seen.update(self.all)
+
+    @raftd.readonly
+    def text(self):
+        return self._memo.setdefault("text", "".join(self._index))
+
+    @raftd.replicated
+    def add(self, word):
+        self.all.append(word)
+        self._memo.clear()
+
+
+class LocalWords(Words, local=["_index", "_seen"]):
+    pass
+
+
+class JoinedWords(Words):
+    _both = cached_property(lambda self: ([], set()))
+    _index = property(lambda self: self._both[0])
+    _seen = property(lambda self: self._both[1])
+
+
+@pytest.mark.parametrize("kind", [LocalWords, JoinedWords])
+def test_the_remedies_for_an_index_that_another_read_fills(member, kind):
+    one = member(kind, 4)
+    for text in ("a", "ab", "abc"):
+        one.call("add", text[-1])
+        one.root.refresh()
+        assert one.root.text() == run_read(one.machine.state, "text", [], {}) == text
+
+
 class Session:
     sent = 0
 

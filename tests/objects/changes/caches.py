@@ -214,6 +214,12 @@ PATTERNS = {
         )
         for name in ("_lazy", "_lazy_index.all", "_early", "_early_index.all")
     },
+    "memo and two cached properties": (
+        "self._lazy.extend(n for n in self.all if n not in self._lazy_dict)\n"
+        "self._lazy_dict.update(dict.fromkeys(self.all))\n"
+        "return self._memo.setdefault(k, self._lazy[k:])",
+        _ON_MEMO,
+    ),
     "cursor, a list and a cached property": (
         "new = self.all[self._done:]; self._list.extend(new); self._lazy.extend(new)\n"
         "self._done = len(self.all); return max(self._list, self._lazy, key=len)[k:]",
