@@ -320,12 +320,21 @@ class JoinedWords(Words):
     _seen = property(lambda self: self._both[1])
 
 
-@pytest.mark.parametrize("kind", [LocalWords, JoinedWords])
-def test_the_remedies_for_an_index_that_another_read_fills(member, kind):
+@pytest.mark.parametrize("kind", [Words, LocalWords, JoinedWords])
+def test_an_index_that_another_read_fills_is_no_part_of_a_memo(member, kind):
     one = member(kind, 4)
     for text in ("a", "ab", "abc"):
         one.call("add", text[-1])
         one.root.refresh()
+        assert one.root.text() == run_read(one.machine.state, "text", [], {}) == text
+
+
+def test_a_container_that_the_program_fills_is_no_part_of_a_memo(member):
+    one = member(Words, 4)
+    index = one.root._index
+    for text in ("a", "ab", "abc"):
+        one.call("add", text[-1])
+        index.append(text[-1])
         assert one.root.text() == run_read(one.machine.state, "text", [], {}) == text
 
 

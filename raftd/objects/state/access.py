@@ -249,7 +249,7 @@ class Watch:
 
     def get_cached(self, instance: Stateful, key: Attribute, fetch: _Fetch) -> Any:
         """Return a cached property that is not stored."""
-        outer, ties, read_aids = self._getters, self.ties, self._state.read_aids
+        outer, ties = self._getters, self.ties
         self._see(key)
         if is_new := key[1] not in dict_of(instance):
             self._getters += (ties.getters.setdefault(key, set()),)
@@ -257,9 +257,8 @@ class Watch:
             value = fetch(instance, key[1])
         finally:
             self._getters = outer
-        aids = ties.properties[key] = read_aids.get(key) or read_aids.setdefault(key, Aids())
-        if is_new or aids.outline is None:
-            aids.outline = outline([value])
+        if is_new or key not in ties.properties:
+            ties.properties[key] = outline([value])
         return value
 
     def _lend(self, instance: Stateful, key: Attribute, value: Any) -> Any:

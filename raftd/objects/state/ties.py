@@ -11,7 +11,7 @@ from raftd.objects.state.caches import is_filled, survives_reset
 from raftd.objects.state.private import belongs_to_process, is_watched, present
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.unsaved import Unsaved, outline
-from raftd.objects.state.visits import Aids, Trace
+from raftd.objects.state.visits import Trace
 
 
 class Ties:
@@ -21,7 +21,8 @@ class Ties:
         self._state = state
         self.bypassed: set[Attribute] = set()  # Assigned by a hook that does not call ours.
         self.unsaved: dict[Attribute, Unsaved] = {}
-        self.properties: dict[Attribute, Aids] = {}  # Cached properties without a row.
+        # Cached properties without a row, and their outlines when this read first used them.
+        self.properties: dict[Attribute, list[Any]] = {}
         self.getters: dict[Attribute, set[Attribute]] = {}  # What computing them has used.
         self._unhidden: set[Attribute] = set()
         self._kept: set[Attribute] = set()  # Beside a part that a snapshot cannot reset.
@@ -51,15 +52,14 @@ class Ties:
         # Comparing the stored ones with their rows would cost each read their size.
         has_cache = bool(filled) or any(_is_assigned(state, key) for key in stored)
         for key in self.properties.keys() - state.tied_properties:
-            aids = self.properties[key]
             for value in _value(state, key):
                 by_getter = any(is_filled(state, at) for at in parts & self.getters.get(key, set()))
                 if not (by_getter or has_cache):
                     continue
-                before, aids.outline = aids.outline, outline([value])
-                if not aids.outline or belongs_to_process(value):
+                after = outline([value])
+                if not after or belongs_to_process(value):
                     continue
-                if before == aids.outline and not by_getter:
+                if after == self.properties[key] and not by_getter:
                     continue
                 self._unhidden = filled
                 if key[1][0] == "_" and survives_reset(state, key, value):

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, MappingView
 from contextlib import suppress
 from datetime import tzinfo
+from functools import lru_cache
 from itertools import islice
 from pathlib import PurePath
 from queue import Queue
@@ -33,9 +34,7 @@ class Unsaved:
 
     def __init__(self, value: Any) -> None:
         parts = _outermost([value], lambda kind: is_watched(kind) and kind not in classes.BY_TYPE)
-        self._parts = [
-            part for part in parts if _can_change(type(part)) and not is_watched(type(part))
-        ]
+        self._parts = [part for part in parts if _is_unsaved(type(part))]
         self._outline = outline(self._parts)
 
     def __bool__(self) -> bool:
@@ -47,6 +46,11 @@ class Unsaved:
         return before != self._outline
 
 
+def _is_unsaved(kind: Any) -> bool:
+    return _can_change(kind) and not is_watched(kind)
+
+
+@lru_cache(1024)
 def _can_change(kind: Any) -> bool:
     if kind in METHODS or issubclass(kind, Queue):
         return True
@@ -67,16 +71,21 @@ def holds(value: Any, part: Any) -> bool:
 
 
 def _mark(part: Any) -> tuple[Any, ...]:
-    if type(part) in standard_types.BY_TYPE or issubclass(type(part), _CONSTANT):
+    kind: Any = type(part)
+    if kind is dict or kind is list:
+        return id(part), len(part)
+    if kind in standard_types.BY_TYPE or issubclass(kind, _CONSTANT):
         return id(part), None, part  # It is held, or its successor might get the same id.
-    return id(part), [base.__len__(part) for base in _bases(part)]
+    return id(part), [base.__len__(part) for base in _bases(kind)]
 
 
 def _outermost(values: list[Any], enters: Callable[[Any], bool]) -> list[Any]:
     """Return values and their parts, breadth first, without running their code."""
     found = values.copy()
     for part in found:
-        if (free := PARTS_MAX - len(found)) > 0 and enters(type(part)):
+        if (free := PARTS_MAX - len(found)) <= 1:  # A container would get none.
+            break
+        if enters(type(part)):
             # A class without a hash cannot be looked up.
             found += [each for each in _inside(part, free) if _metaclass(each).__hash__]
     return found
@@ -86,15 +95,19 @@ def _metaclass(value: Any) -> Any:
     return type(type(value))
 
 
-def _bases(value: Any) -> list[Any]:
-    return [base for base in _CONTAINERS if issubclass(type(value), base)]
+@lru_cache(1024)
+def _bases(kind: Any) -> list[Any]:
+    return [base for base in _CONTAINERS if issubclass(kind, base)]
 
 
 def _inside(value: Any, count: int) -> Iterable[Any]:
-    if type(value) in METHODS:
+    kind: Any = type(value)
+    if kind is list or kind is tuple:
+        return list(value[: count // 2])
+    if kind in METHODS:
         return [value.__self__]
     found = list(slot_values(value))
-    for base in _bases(value):
+    for base in _bases(kind):
         # Half, so that a long container leaves some for the attributes beside it.
         items = dict.values(value) if base is dict else base.__iter__(value)
         with suppress(RuntimeError):  # Another thread is changing it.

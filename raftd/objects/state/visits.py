@@ -127,7 +127,6 @@ class Aids:
         self.is_held: bool | None = None
         self.has_shared_parts: bool | None = None
         self.unsaved: Unsaved | None = None
-        self.outline: list[Any] | None = None  # Of the value of a cached property.
         self.is_assigned = False  # By a read or a setter, though the attribute is stored.
         self.stand_ins: dict[Path, StandIn] = {}
         self.whole: Saved | None = None  # Comparing is faster than copying.
