@@ -239,6 +239,17 @@ PATTERNS = {
             ("_list.extend", "_lazy_of_list.items"),
         )
     },
+    "cursor and a helper that fills a fetched cached property": (
+        "items = self._lazy; self._lazy_search.items.extend(self.all[self._done:])\n"
+        "self._done = len(self.all); return items[k:]",
+        ("pass", "self._done"),
+    ),
+    "cursor and a late bucket in one cached property": (
+        "both = self._lazy_dict; items = [both.setdefault(n, []) for n in range(64)][-1]\n"
+        "items.extend(self.all[both.get('done', 0):]); both['done'] = len(self.all)\n"
+        "return self._memo.setdefault(k, items[k:])",
+        _ON_MEMO,
+    ),
     "flag and a cached property": (
         "if not self._ok: self._lazy.extend(self.all); self._ok = True\nreturn self._lazy[k:]",
         ("if self._ok: self._lazy.append(n)", "self._ok = False; vars(self).pop('_lazy', None)"),
