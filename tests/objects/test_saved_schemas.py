@@ -1,4 +1,4 @@
-"""A member that was killed checks its classes against the last schemas and shapes."""
+"""A member that was killed finds what it could not replay with another release."""
 
 import pytest
 
@@ -44,3 +44,70 @@ def test_two_safe_releases_are_not_taken_for_one_after_a_crash():
             cluster.catch_up(node)
         cluster.record(cluster.nodes[0])
     assert all(node.is_up for node in cluster.nodes)
+
+
+SEATS = """
+import dataclasses, raftd
+
+@raftd.storable
+@dataclasses.dataclass(frozen=True)
+class Seat:
+    number: int
+    zone: str = "a"
+
+def seats():
+    return [Seat(1), Seat(2)]
+
+class Hall(raftd.Replicated):
+    def __init__(self):
+        self._free = seats()
+
+class Root(raftd.Replicated):
+    _of_class = seats()
+
+    def __init__(self):
+        self.sold, self.left, self.right = [], Hall(), Hall()
+        self._free, self._set, self._dict = seats(), set(seats()), dict.fromkeys(seats())
+
+    @raftd.replicated
+    def sell(self, n):
+        {take}
+        self.sold.append(n)
+"""
+
+
+@pytest.mark.parametrize("change", [('"a"', '"b"'), ("Seat(1), ", "")], ids=["default", "initial"])
+@pytest.mark.parametrize(
+    "take",
+    [
+        "self._free.remove(Seat(n))",
+        "self._set.remove(Seat(n))",
+        "del self._dict[Seat(n)]",
+        "self._of_class.remove(Seat(n))",
+        "self._free = self._free[self._free.index(Seat(n)) + 1 :]",
+        "self._free.index(Seat(n)); del self._free",
+        "self.left._free.remove(Seat(n))",
+        "self.left._free.remove(Seat(n)); self.left, self.right = self.right, self.left",
+    ],
+)
+def test_the_first_change_of_a_private_value_is_not_replayed(take, change):
+    source = SEATS.format(take=take)
+    cluster = Cluster(source)
+    node = cluster.nodes[0]
+    cluster.call(node, "sell", 1)
+    node.start(Program(source.replace(*change)), node.checkpoint())
+    cluster.catch_up(node)
+    assert node.root.sold == [1]
+
+
+@pytest.mark.parametrize(
+    ("take", "saved"),
+    [("self._free.pop()", [1]), ("len(self._free)", []), ("self._free = [n]", [])],
+)
+def test_other_uses_of_a_private_value_are_saved_later(take, saved):
+    cluster = Cluster(source := SEATS.format(take=take))
+    node = cluster.nodes[0]
+    for n in (1, 2):
+        cluster.call(node, "sell", n)
+    node.start(Program(source), node.checkpoint())
+    assert node.root.sold == saved

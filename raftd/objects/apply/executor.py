@@ -268,6 +268,8 @@ class Executor:
         if drafts := transaction.changed_drafts():
             self._checksum = store_changes(context, self._state, drafts, self._checksum)
             self._revision = transaction.revision
+            if transaction.stores_lent:  # The next start may begin with another value.
+                _save_now(context)
         for key in transaction.removed_caches:
             store_removed_cache(context, key)
         if drafts or transaction.stale or (transaction.used and self._state.has_traces):
@@ -327,7 +329,12 @@ class Executor:
 
 def _save_records(context: ApplyContext, drafts: Drafts) -> None:
     """Have new schemas and shapes saved now: a starting member is checked against saved ones."""
-    if isinstance(context, WriteBuffer) and any(is_record(path) for path, _ in drafts):
+    if any(is_record(path) for path, _ in drafts):
+        _save_now(context)
+
+
+def _save_now(context: ApplyContext) -> None:
+    if isinstance(context, WriteBuffer):
         context.wants_save = True
 
 

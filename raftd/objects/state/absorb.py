@@ -76,11 +76,14 @@ def absorb(transaction: ObjectTransaction, instance: Stateful, path: str) -> Non
         view.flush()
     for attribute in collector.found:
         transaction.write(*attribute)
+        if (attribute.parent, attribute.name) in collector.lent:
+            transaction.stores_lent = True
 
 
 class _Collector:
     def __init__(self, transaction: ObjectTransaction, root: Stateful) -> None:
         self.found: list[_Attribute] = []
+        self.lent: set[tuple[str, str]] = set()  # By the paths that they have after the call.
         self._transaction = transaction
         self._state = transaction.state
         self._seen = {id(root)}
@@ -98,6 +101,8 @@ class _Collector:
             values.pop(name, None)
         if declared.caches and isinstance(binding, Scope) and applying.features.ignores_caches:
             self._leave_out_caches(instance, binding, values)
+        if isinstance(binding, Scope) and binding.borrowed:
+            self.lent.update((path, name) for name in binding.borrowed)
         if isinstance(binding, Place):
             for name in layout(type(instance)).item_tables.keys() - values.keys():
                 if not new:

@@ -43,9 +43,11 @@ class ObjectTransaction:
 
     Attributes:
         needs_classes: Its method must get no placeholder. Those of built-in classes only move them.
+        stores_lent: It stores or deletes an attribute whose former value is not in the log.
     """
 
     needs_classes = False
+    stores_lent = False
     originals: Originals | None = None
     item_copies: ItemCopies | None = None
 
