@@ -59,11 +59,14 @@ def seats():
     return [Seat(1), Seat(2)]
 
 class Hall(raftd.Replicated):
+    _row = tuple(seats())
+
     def __init__(self):
         self._free = seats()
 
 class Root(raftd.Replicated):
     _of_class = seats()
+    _frozen, row, _count, _text = frozenset(seats()), tuple(seats()), len(seats()), str(seats())
 
     def __init__(self):
         self.sold, self.left, self.right = [], Hall(), Hall()
@@ -88,6 +91,13 @@ class Root(raftd.Replicated):
         "self._free.index(Seat(n)); del self._free",
         "self.left._free.remove(Seat(n))",
         "self.left._free.remove(Seat(n)); self.left, self.right = self.right, self.left",
+        "assert Seat(n) in self._frozen; self._frozen -= {Seat(n)}",
+        "self.row = self.row[self.row.index(Seat(n)) + 1 :]",
+        "self._count -= 1; n = self._count",
+        "self._text = self._text[self._text.index(str(Seat(n))) :]",
+        "object.__setattr__(self, 'row', self.row.index(Seat(n)))",
+        "hall = self.left; hall._row = hall._row.index(Seat(n))",
+        "h = self.left; h._row = h._row.index(Seat(n)); self.left, self.right = self.right, h",
     ],
 )
 def test_the_first_change_of_a_private_value_is_not_replayed(take, change):
@@ -102,7 +112,14 @@ def test_the_first_change_of_a_private_value_is_not_replayed(take, change):
 
 @pytest.mark.parametrize(
     ("take", "saved"),
-    [("self._free.pop()", [1]), ("len(self._free)", []), ("self._free = [n]", [])],
+    [
+        ("self._free.pop()", [1]),
+        ("len(self._free)", []),
+        ("self._free = [n]", []),
+        ("self._count += 1", [1]),
+        ("len(self.row)", []),
+        ("setattr(self, f'a{n}', getattr(self, f'a{n}', 0))", []),
+    ],
 )
 def test_other_uses_of_a_private_value_are_saved_later(take, saved):
     cluster = Cluster(source := SEATS.format(take=take))

@@ -101,8 +101,8 @@ class _Collector:
             values.pop(name, None)
         if declared.caches and isinstance(binding, Scope) and applying.features.ignores_caches:
             self._leave_out_caches(instance, binding, values)
-        if isinstance(binding, Scope) and binding.borrowed:
-            self.lent.update((path, name) for name in binding.borrowed)
+        if isinstance(binding, Scope) and (binding.borrowed or binding.fetched):
+            self._note_lent(type(instance), binding, path, values)
         if isinstance(binding, Place):
             for name in layout(type(instance)).item_tables.keys() - values.keys():
                 if not new:
@@ -132,6 +132,16 @@ class _Collector:
                 self.found.append(_Attribute(path, name, DELETED))
         if not new:
             self._note_resets(instance, binding, path)
+
+    def _note_lent(self, kind: type, scope: Scope, path: str, values: dict[str, Any]) -> None:
+        """Note the values that the call has got from this process, and not from a row."""
+        for name in scope.borrowed:
+            self.lent.add((path, name))
+        for name in scope.fetched:  # A number or a tuple of the class is used without a copy.
+            if name in values and self._state.row_of(scope.path, name) is None:
+                is_of_class = any(name in vars(base) for base in kind.__mro__)
+                if is_of_class and name not in layout(kind).caches:
+                    self.lent.add((path, name))
 
     def _leave_out_caches(self, instance: Stateful, scope: Scope, values: dict[str, Any]) -> None:
         """Write no row for the lock, path or callback that a read has cached on some members."""
