@@ -10,7 +10,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any, Final
 
-from raftd.objects.apply.recording import own_schemas, stored_schemas
+from raftd.objects.apply.recording import OBJECT_PREFIX, own_schemas, stored_schemas
 from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, placeholders, schemas
 from raftd.objects.format.calls import join
@@ -118,7 +118,8 @@ class _Admission:
                 yield self._renamed_class(name, schema)
                 yield from self._former_defaults(name, own)
                 continue
-            yield schemas.conflict(name, schema, own[name])
+            table = self._tables.get(name.removeprefix(OBJECT_PREFIX), Table())
+            yield schemas.conflict(name, schema, own[name], table.rows)
             yield from self._returning(name, schema, own[name])
             for key, part in schema.parts.items():
                 default = own[name].parts.get(key, part).default

@@ -19,6 +19,7 @@ from raftd.objects.format.codec import decode_given, own_schema, parse_text, tex
 from raftd.objects.format.defaults import follow
 from raftd.objects.format.features import applying, refuse_probe, using_schemas
 from raftd.objects.format.keys import key_of_row
+from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.schemas import Part, Schema
 from raftd.objects.format.tables import STAMP, Table, sets_in
 from raftd.objects.state.base import attributes_of, layout
@@ -34,7 +35,7 @@ RECORD: Final = "@schemas"
 _UNCHECKED: Final = ""
 """The key of a row beside the schemas while the keys of sets have not been compared with them."""
 
-_OBJECT_PREFIX: Final = "@"
+OBJECT_PREFIX: Final = "@"
 _MANGLED: Final = re.compile(r"_[^_].*?__.+(?<!__)")
 _CODEC: Final = text_of, parse_text
 _STEP_ITEMS: Final = 200
@@ -122,10 +123,16 @@ def _warn_of_size(name: str, size: int) -> None:
 def note_mangled(state: State) -> None:
     """Note the attributes whose names depend on that of a class, when a node first starts."""
     for path, instance in state.objects.items():
-        names = filter(_MANGLED.fullmatch, attributes_of(instance))
-        if own := sorted(set(names) - layout(type(instance)).local):
-            parts = dict.fromkeys(own, Part())
-            state.mangled[_OBJECT_PREFIX + path] = Schema(schemas.OBJECT, parts)
+        own = attributes_of(instance)
+        of_class = [
+            name
+            for name, value in members_of(type(instance)).items()
+            # Neither methods, nor the sentinel that every mapping inherits.
+            if type(value) is not object and not hasattr(type(value), "__get__")
+        ]
+        names = filter(_MANGLED.fullmatch, {*own, *of_class} - layout(type(instance)).local)
+        if parts := {name: Part(is_indirect=name not in own) for name in sorted(names)}:
+            state.mangled[OBJECT_PREFIX + path] = Schema(schemas.OBJECT, parts)
 
 
 def features(state: State) -> set[str]:

@@ -6,7 +6,7 @@ and no key of a set is ever rewritten.
 """
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from operator import attrgetter
@@ -54,6 +54,7 @@ class Part(NamedTuple):
     unvalidated: str | None = None  # The default as it is written, if pydantic validates it.
     # A member without the field cannot tell its value in a new instance: its factory takes the
     # other fields, or it is a ``pydantic.Field`` that works only inside another class.
+    # Of an object's attribute: only the class has it, so it may be a constant.
     is_indirect: bool = False
     is_unstorable: bool = False  # Its default cannot be stored, so a call that keeps it fails.
     aliases: tuple[str, ...] = ()  # Its other names on any node: aliases, or a field's new name.
@@ -236,8 +237,12 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
     return part._replace(is_retired=not found, aliases=aliases)
 
 
-def conflict(name: str, recorded: Schema, own: Schema) -> str:
-    """Return why a member with the class ``own`` cannot follow the log; empty if it can."""
+def conflict(name: str, recorded: Schema, own: Schema, stored: Container[str] = ()) -> str:
+    """Return why a member with the class ``own`` cannot follow the log; empty if it can.
+
+    Args:
+        stored: For an object, the attributes that have a row.
+    """
     if own.family != recorded.family:
         return f"{name} is stored as a {recorded.family}, and is a {own.family} here; {_REPLACE}"
     if own.hashing != recorded.hashing:
@@ -253,11 +258,17 @@ def conflict(name: str, recorded: Schema, own: Schema) -> str:
     gained = new + [k for k, part in recorded.parts.items() if part.is_retired and k in own.parts]
     if own.family == OBJECT:
         renamed = [
-            (a, b) for a in lacked for b in gained if a.split("__", 1)[1] == b.split("__", 1)[1]
+            (a, b)
+            for a in lacked
+            for b in gained
+            if a.split("__", 1)[1] == b.split("__", 1)[1]
+            if a in stored or not (recorded.parts[a].is_indirect or own.parts[b].is_indirect)
         ]
         return "".join(
             f"the attribute {old} would begin anew as {key}, because its class has another name;"
             f" write self.{old} in the class"
+            + f", and {old} in its body"
+            * own.parts[key].is_indirect
             for old, key in renamed[:1]
         )
     if lacked and gained:

@@ -1,0 +1,68 @@
+"""State that begins in the body of a class is kept, or a refusal or a warning names it."""
+
+import pytest
+
+from tests.objects.changes.cluster import Cluster, Program, Refused
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+COUNTER = """
+import raftd
+class Shop({base}):
+    __n = {value}
+    def count(self): self.__n += {step}; return self.__n
+class Root({root}):
+    def __init__(self): super().__init__(); {init}
+    @raftd.replicated
+    def add(self): return {target}.count()
+"""
+OWNERS = {
+    "base": {"base": "raftd.Replicated", "root": "Shop", "init": "", "target": "self"},
+    "mixin": {"base": "", "root": "Shop, raftd.ReplicatedDict", "init": "", "target": "self"},
+    "nested": {
+        "base": "raftd.Replicated",
+        "root": "raftd.Replicated",
+        "init": "self.a = Shop()",
+        "target": "self.a",
+    },
+}
+
+
+def deploy(cluster, source):
+    for node in cluster.nodes:
+        node.start(Program(source), node.checkpoint())
+        cluster.catch_up(node)
+        cluster.prepare(node)
+
+
+@pytest.mark.parametrize("owner", OWNERS)
+@pytest.mark.parametrize(("value", "step"), [(0, 1), ("", "a"), ([], [1])])
+@pytest.mark.parametrize("start", ["__n =", "def __init__(self): super().__init__(); self.__n ="])
+def test_a_rename_does_not_reset_a_mangled_value_of_the_class(owner, value, step, start):
+    source = COUNTER.format(value=repr(value), step=repr(step), **OWNERS[owner])
+    cluster, renamed = Cluster(source), source.replace("Shop", "Store").replace("__n =", start)
+    cluster.call(cluster.nodes[0], "add")
+    node = cluster.nodes[0]
+    disk = node.checkpoint()
+    with pytest.raises(Refused, match=r"write self\._Shop__n"):
+        node.start(Program(renamed), disk)
+    node.start(Program(renamed.replace("__n", "_Shop__n")), disk)
+    cluster.catch_up(node)
+    assert cluster.call(node, "add") == step * 2
+
+
+@pytest.mark.parametrize("owner", OWNERS)
+def test_a_mangled_constant_does_not_prevent_a_rename(owner):
+    source = COUNTER.format(value=7, step=0, **OWNERS[owner]).replace("+=", "+")
+    cluster = Cluster(source)
+    cluster.call(cluster.nodes[0], "add")
+    deploy(cluster, source.replace("Shop", "Store"))
+    assert cluster.call(cluster.nodes[0], "add") == 7
+
+
+def test_a_rename_before_the_schemas_does_not_prevent_a_start():
+    source = COUNTER.format(value=0, step=1, **OWNERS["base"])
+    cluster = Cluster(source, 3)
+    cluster.call(cluster.nodes[0], "add")
+    deploy(cluster, source.replace("Shop", "Store"))
+    assert cluster.call(cluster.nodes[0], "add") == 1
