@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftd.objects.state import private
 from tests.objects.changes.cluster import Cluster, Program, Refused
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -66,3 +67,40 @@ def test_a_rename_before_the_schemas_does_not_prevent_a_start():
     cluster.call(cluster.nodes[0], "add")
     deploy(cluster, source.replace("Shop", "Store"))
     assert cluster.call(cluster.nodes[0], "add") == 1
+
+
+CART = """
+import raftd
+class Cart(raftd.Replicated):
+    {name} = {value}
+    def __init__(self, *first):
+        self._put = lambda item: self.put(item)
+        for item in first: self.put(item)
+    def put(self, item): self.{name}[0].append(item)
+    @raftd.replicated
+    def add(self, item): self.put(item)
+class Root(raftd.Replicated):
+    def __init__(self): self.cart = Cart()
+    @raftd.replicated
+    def run(self): {route}
+"""
+
+
+@pytest.mark.parametrize("name", ["lines", "_lines"])
+@pytest.mark.parametrize("value", ["[[]]", "{0: []}", "([],)"])
+@pytest.mark.parametrize(
+    "route",
+    [
+        "self.cart.add(1)",
+        "self.cart._put(1)",
+        "self.cart = Cart(1)",
+        "self.cart = Cart(); self.cart.put(1)",
+        "self.cart = Cart(); self.cart.add(1)",
+    ],
+)
+def test_a_change_in_a_container_of_the_class_is_stored_or_named(name, value, route, caplog):
+    private.warn_of_class_value.cache_clear()
+    cluster = Cluster(CART.format(name=name, value=value, route=route))
+    cluster.call(cluster.nodes[0], "run")
+    is_stored = cluster.nodes[0].machine.state.row_of("cart", name) is not None
+    assert is_stored != (f"Cart.{name} " in caplog.text)

@@ -430,6 +430,8 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
         place.fetched.add(name)
         value = _own(instance, name)
         return _readable(place, name, value) if place.unreadable else value
+    if applying.version and not name.startswith(("__", "_raftd")) and _current.watch is None:
+        _note_class_value(instance, name)
     if type(place) is not Place or name.startswith(("__", "_raftd")):
         is_dict = name == "__dict__" and type(place) is Place
         return _attributes(instance, *place) if is_dict else fetch(instance, name)
@@ -476,6 +478,13 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
             return watch.get_stored((path, name), value)
         state.handed_out.add((path, name))
     return value
+
+
+def _note_class_value(instance: Stateful, name: str) -> None:
+    """Warn if a call gets the class's own container; a program may rely on sharing it."""
+    kind: type = type(instance)
+    if name not in dict_of(instance) and name in private.class_values(kind):
+        private.warn_of_class_value(kind.__name__, name, "through a callback or a new object")
 
 
 def _is_cached(instance: Stateful, name: str) -> bool:

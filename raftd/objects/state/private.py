@@ -82,6 +82,19 @@ def warn_of_guess(where: str, why: str) -> None:
     )
 
 
+@lru_cache(1024)
+def warn_of_class_value(owner: str, name: str, route: str) -> None:
+    """Say once that calls get a mutable value of a class without a copy."""
+    _log.warning(
+        "%s.%s is a value of the class, and calls get it without a copy %s, so its changes are not"
+        " stored; if it is data, set it in __init__ under a public name; if it is a constant, write"
+        " its name in capitals",
+        owner,
+        name,
+        route,
+    )
+
+
 def package_of(kind: type) -> str:
     """The class of a proxy may have a descriptor as its ``__module__``, and one in C none."""
     return str(getattr(kind, "__module__", "")).partition(".")[0]
@@ -129,10 +142,14 @@ def class_values(kind: type) -> tuple[str, ...]:
             or name.rpartition("__")[2].isupper()
             or name in layout(kind).local
             or hasattr(held, "__get__")
-            or held in {*_PLAIN, *_IMMUTABLE, tuple, frozenset, object}
+            or held in {*_PLAIN, *_IMMUTABLE, frozenset, object}
         ):
             continue
-        if isinstance(value, Stateful) or not _is_shared(held):
+        if held is tuple:
+            parts = reachable(value, lambda each: each if type(each) is tuple else ()).values()
+            if any(issubclass(type(each), (dict, list, set, deque)) for each in parts):
+                warn_of_class_value(kind.__name__, name, "because it is a tuple")
+        elif isinstance(value, Stateful) or not _is_shared(held):
             names.append(name)
         else:
             warn_if_guessed(f"{kind.__name__}.{name}", held)
