@@ -70,9 +70,17 @@ def test_a_rename_before_the_schemas_does_not_prevent_a_start():
 
 
 CART = """
-import raftd
+import dataclasses, raftd
+@raftd.storable
+@dataclasses.dataclass
+class Sum:
+    total: int = 0
+    def append(self, item): self.total += item
+class Log(raftd.ReplicatedQueue):
+    def append(self, item): self.put(item)
 class Cart(raftd.Replicated):
     {name} = {value}
+    {hook}
     def __init__(self, *first):
         self._put = lambda item: self.put(item)
         for item in first: self.put(item)
@@ -87,7 +95,12 @@ class Root(raftd.Replicated):
 
 
 @pytest.mark.parametrize("name", ["lines", "_lines"])
-@pytest.mark.parametrize("value", ["[[]]", "{0: []}", "([],)"])
+@pytest.mark.parametrize(
+    "value", ["[[]]", "{0: []}", "[Sum()]", "([],)", "(Sum(),)", "(bytearray(),)", "(Log(),)"]
+)
+@pytest.mark.parametrize(
+    "hook", ["", "def __getattribute__(*a): return object.__getattribute__(*a)"]
+)
 @pytest.mark.parametrize(
     "route",
     [
@@ -98,9 +111,17 @@ class Root(raftd.Replicated):
         "self.cart = Cart(); self.cart.add(1)",
     ],
 )
-def test_a_change_in_a_container_of_the_class_is_stored_or_named(name, value, route, caplog):
+def test_a_change_in_a_container_of_the_class_is_stored_or_named(name, value, hook, route, caplog):
     private.warn_of_class_value.cache_clear()
-    cluster = Cluster(CART.format(name=name, value=value, route=route))
+    cluster = Cluster(CART.format(name=name, value=value, hook=hook, route=route))
     cluster.call(cluster.nodes[0], "run")
     is_stored = cluster.nodes[0].machine.state.row_of("cart", name) is not None
     assert is_stored != (f"Cart.{name} " in caplog.text)
+
+
+@pytest.mark.parametrize("value", ["((1, 'a'), None)", "(int, len)", "(frozenset('a'), b'')"])
+def test_a_tuple_of_constants_is_not_named(value, caplog):
+    private.warn_of_class_value.cache_clear()
+    cluster = Cluster(CART.format(name="lines", value=value, hook="", route="self.cart.lines"))
+    cluster.call(cluster.nodes[0], "run")
+    assert "Cart.lines" not in caplog.text

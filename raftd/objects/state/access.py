@@ -545,6 +545,8 @@ def around(hook: Callable[[Any, str], Any]) -> Callable[[Any, str], Any]:
                 return get_attribute(instance, name)  # It runs the hook on the working copy.
         if type(scope) is Scope:
             scope.fetched.add(name)
+        elif applying.version and _current.watch is None:
+            _note_class_value(instance, name)
         value = hook(instance, name)
         return _readable(scope, name, value) if type(scope) is Scope and scope.unreadable else value
 

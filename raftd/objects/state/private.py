@@ -146,14 +146,19 @@ def class_values(kind: type) -> tuple[str, ...]:
         ):
             continue
         if held is tuple:
-            parts = reachable(value, lambda each: each if type(each) is tuple else ()).values()
-            if any(issubclass(type(each), (dict, list, set, deque)) for each in parts):
+            held_kinds = set(map(type, reachable(value, inner_values).values()))
+            if any(map(_changes_in_place, held_kinds)):
                 warn_of_class_value(kind.__name__, name, "because it is a tuple")
         elif isinstance(value, Stateful) or not _is_shared(held):
             names.append(name)
         else:
             warn_if_guessed(f"{kind.__name__}.{name}", held)
     return tuple(names)
+
+
+def _changes_in_place(kind: Any) -> bool:
+    is_constant = issubclass(kind, (tuple, frozenset, *_SHARED_DATA))
+    return (is_data(kind) and not is_constant) or issubclass(kind, Stateful)
 
 
 def present(instance: Stateful, name: str) -> tuple[Any, ...]:
