@@ -125,3 +125,44 @@ def test_a_tuple_of_constants_is_not_named(value, caplog):
     cluster = Cluster(CART.format(name="lines", value=value, hook="", route="self.cart.lines"))
     cluster.call(cluster.nodes[0], "run")
     assert "Cart.lines" not in caplog.text
+
+
+SHOP = """
+import raftd
+class Stock(raftd.Replicated):
+    @raftd.replicated
+    def add(self, item): self.last = item
+class Root(raftd.Replicated{options}):
+    {body}
+"""
+
+
+@pytest.mark.parametrize("kind", ["raftd.ReplicatedCounter", "raftd.ReplicatedSet", "Stock"])
+@pytest.mark.parametrize(
+    ("body", "path"),
+    [
+        ("stock = NEW", "stock"),
+        ("_stock = NEW", "_stock"),
+        ("stock = {'eu': NEW}", "stock"),
+        ("def __init__(self): self.stock = NEW", "stock"),
+        ("def __init__(self): self._stock = NEW", "_stock"),
+        ("def __init__(self): self._stock = [NEW, NEW]", "_stock"),
+        ("def __init__(self): self.a = Stock(); self.a._stock = (NEW,)", "a._stock"),
+    ],
+)
+def test_a_nested_object_belongs_to_the_node_or_is_named(kind, body, path, caplog):
+    cluster = Cluster(SHOP.format(options="", body=body.replace("NEW", f"{kind}()")))
+    is_replicated = path in cluster.nodes[0].machine.state.objects
+    assert is_replicated != (f"Root.{path} holds" in caplog.text)
+
+
+@pytest.mark.parametrize(
+    ("options", "body"),
+    [
+        (", local=['_stock']", "_stock = Stock()"),
+        ("", "def __init__(self): self.a = Stock(); self.a._owner = self; self._all = [self.a]"),
+    ],
+)
+def test_a_local_object_or_a_reference_is_not_named(options, body, caplog):
+    Cluster(SHOP.format(options=options, body=body))
+    assert " holds" not in caplog.text

@@ -93,7 +93,7 @@ def _search(
 
 
 def warn_of_unseen(state: State) -> None:
-    """Name the callbacks that have captured private data, and the memoized methods."""
+    """Name callbacks that have captured private data, memoized methods and detached objects."""
     values = {
         f"{type(state.objects['']).__name__}.{join(path, name)}": value
         for path, name in sorted(aliases.unstored(state))
@@ -104,6 +104,9 @@ def warn_of_unseen(state: State) -> None:
     data: _Reached = {}
     for where, value in values.items():
         parts = _search(where, value, private.inner_values, data)
+        objects = (each for each in parts if issubclass(type(each), Stateful))
+        if not all(private.is_in(state, each) or private.has_a_node(each) for each in objects):
+            _warn_of_detached(where)
         shared = list(filter(private.belongs_to_process, parts))
         _search(where, shared, _held, captured)
         memos = [each for each in shared if type(each) is _lru_cache_wrapper]
@@ -122,6 +125,15 @@ def warn_of_unseen(state: State) -> None:
         for name, member in defined_in(kind).items():
             if type(member.fget if type(member) is property else member) is _lru_cache_wrapper:
                 _warn_of_memo(f"{kind.__name__}.{name}")
+
+
+def _warn_of_detached(where: str) -> None:
+    _log.warning(
+        "%s holds a replicated object that does not belong to the node, so until a replicated"
+        " method has stored it, direct calls of it change only this process; give it a public"
+        " attribute of its own in __init__, or make it private and name it in local= of the class",
+        where,
+    )
 
 
 def _warn_of_memo(where: str) -> None:

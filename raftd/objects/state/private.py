@@ -122,7 +122,7 @@ def _is_shared(kind: type) -> bool:
     )
 
 
-def _has_a_node(instance: Stateful) -> bool:
+def has_a_node(instance: Stateful) -> bool:
     binding = instance._raftd
     return binding is not None and not (isinstance(binding, Place) and binding.state.link.local)
 
@@ -421,7 +421,7 @@ class _Copier:
     def _replicated(self, instance: Stateful) -> Any:
         if (stand_in := self._own(instance)) is not None:
             return stand_in
-        if _has_a_node(instance):
+        if has_a_node(instance):
             return instance
         result = self._note(instance, object.__new__(type(instance)))
         for name, value in _contents(instance).items():
@@ -522,7 +522,7 @@ class Fingerprint:
         if kind is Unknown:
             return kind, self._of(meaning(value))
         is_replicated = issubclass(kind, Stateful)
-        if (self._is_own(value) or _has_a_node(value)) if is_replicated else _is_shared(kind):
+        if (self._is_own(value) or has_a_node(value)) if is_replicated else _is_shared(kind):
             return self._shared(value)
         if id(value) in self._seen:
             return self._seen[id(value)][0]
