@@ -483,7 +483,7 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
 def _note_class_value(instance: Stateful, name: str) -> None:
     """Warn if a call gets the class's own container; a program may rely on sharing it."""
     kind: type = type(instance)
-    if name not in dict_of(instance) and name in private.class_values(kind):
+    if name in private.class_values(kind) and name not in dict_of(behind_proxy(instance)):
         private.warn_of_class_value(kind.__name__, name, "through a callback or a new object")
 
 
