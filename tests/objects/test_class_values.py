@@ -166,3 +166,19 @@ def test_a_nested_object_belongs_to_the_node_or_is_named(kind, body, path, caplo
 def test_a_local_object_or_a_reference_is_not_named(options, body, caplog):
     Cluster(SHOP.format(options=options, body=body))
     assert " holds" not in caplog.text
+
+
+REBUILT = """
+class Point: __slots__ = ("x",)
+class Column: source = Point.x
+class Plain: pass
+Rebuilt = type("Rebuilt", (), dict(vars(Plain)))
+"""
+
+
+@pytest.mark.parametrize("kind", ["Column", "Rebuilt"])
+@pytest.mark.parametrize(
+    "body", ["parts = (NEW,)", "parts = [NEW]", "def __init__(self): self._part = NEW"]
+)
+def test_a_descriptor_of_another_class_does_not_prevent_a_start(kind, body):
+    Cluster(REBUILT + SHOP.format(options="", body=body.replace("NEW", f"{kind}()")))

@@ -93,7 +93,7 @@ def _search(
 
 
 def warn_of_unseen(state: State) -> None:
-    """Name callbacks that have captured private data, memoized methods and detached objects."""
+    """Name captured private data, memoized methods, detached objects and tuples of the class."""
     values = {
         f"{type(state.objects['']).__name__}.{join(path, name)}": value
         for path, name in sorted(aliases.unstored(state))
@@ -121,7 +121,10 @@ def warn_of_unseen(state: State) -> None:
             where,
             owner,
         )
-    for kind in {base for each in state.objects.values() for base in type(each).__mro__}:
+    kinds = set(map(type, state.objects.values()))
+    for kind in kinds:
+        private.warn_of_tuples(kind)
+    for kind in {base for each in kinds for base in each.__mro__}:
         for name, member in defined_in(kind).items():
             if type(member.fget if type(member) is property else member) is _lru_cache_wrapper:
                 _warn_of_memo(f"{kind.__name__}.{name}")

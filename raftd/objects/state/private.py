@@ -133,27 +133,33 @@ def class_values(kind: type) -> tuple[str, ...]:
 
     Those with names in capitals are taken to be constants, and are not copied for each call.
     """
-    found = members_of(kind)
     names = []
-    for name, value in sorted(found.items()):
+    for name, value in _variables(kind):
         held: Any = type(value)
-        if (
-            name.startswith(("__", "_raftd", "_abc_"))
-            or name.rpartition("__")[2].isupper()
-            or name in layout(kind).local
-            or hasattr(held, "__get__")
-            or held in {*_PLAIN, *_IMMUTABLE, frozenset, object}
-        ):
+        if hasattr(held, "__get__") or held in {*_PLAIN, *_IMMUTABLE, tuple, frozenset, object}:
             continue
-        if held is tuple:
-            held_kinds = set(map(type, reachable(value, inner_values).values()))
-            if any(map(_changes_in_place, held_kinds)):
-                warn_of_class_value(kind.__name__, name, "because it is a tuple")
-        elif isinstance(value, Stateful) or not _is_shared(held):
+        if isinstance(value, Stateful) or not _is_shared(held):
             names.append(name)
         else:
             warn_if_guessed(f"{kind.__name__}.{name}", held)
     return tuple(names)
+
+
+def _variables(kind: type) -> list[tuple[str, Any]]:
+    return [
+        (name, value)
+        for name, value in sorted(members_of(kind).items())
+        if not name.startswith(("__", "_raftd", "_abc_"))
+        if not (name.rpartition("__")[2].isupper() or name in layout(kind).local)
+    ]
+
+
+def warn_of_tuples(kind: type) -> None:
+    """Name the tuples of a class that have mutable items; too slow for a call if one is large."""
+    for name, value in _variables(kind):
+        parts = reachable(value, inner_values).values() if type(value) is tuple else ()
+        if any(map(_changes_in_place, set(map(type, parts)))):
+            warn_of_class_value(kind.__name__, name, "because it is a tuple")
 
 
 def _changes_in_place(kind: Any) -> bool:
@@ -268,6 +274,7 @@ def slots_of(kind: type) -> list[Any]:
         for name, member in defined_in(base).items()
         if isinstance(member, MemberDescriptorType)
         or (name == "__dict__" and isinstance(member, GetSetDescriptorType))
+        if member.__objclass__ in kind.__mro__  # A decorator may have copied it from another class.
     ]
 
 
