@@ -11,6 +11,8 @@ from raftd.objects import Replicated
 from raftd.objects.apply.machine import machine_of
 from raftd.objects.calling.local import capture
 from raftd.objects.calling.methods import check_timeout
+from raftd.objects.format.features import applying
+from raftd.objects.state.state import State
 from raftd.state_machine.interface import StateMachine
 from raftd.state_machine.registry import BUILT_IN, UnknownStateMachine, create
 
@@ -38,6 +40,7 @@ class Machines:
         check_timeout(timeout)
         self._access, self._timeout = access, timeout
         self.links: list[NodeLink] = []
+        self._states: list[State] = []
         self.default = create(default) if isinstance(default, str) else self._add(default, "")
         for name in named:
             if not _NAME.fullmatch(name):
@@ -62,6 +65,7 @@ class Machines:
         # A class that overrides ``apply`` or another hook expects one call in each command.
         batches = hosted is machine
         self.links.append(NodeLink(self._access, machine, name, self._timeout, batches=batches))
+        self._states.append(machine.state)
         return hosted
 
     def find(self, name: str) -> StateMachine:
@@ -71,6 +75,14 @@ class Machines:
                 f"the cluster runs the state machine {name!r}, this program {self.default.name!r}"
             )
         return self.default
+
+    def holds_up_loop(self) -> bool:
+        """Return whether this thread applies a call, or holds the lock of an object.
+
+        It must not wait for a log handler then: a thread that logs the object holds the
+        handler's lock while it waits for that of the object.
+        """
+        return applying.features.in_entry or any(each.is_locked_here() for each in self._states)
 
     def attach(self) -> None:
         for link in self.links:

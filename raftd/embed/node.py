@@ -15,7 +15,6 @@ from raftd.embed import host, reloaders
 from raftd.embed.leadership import Leadership
 from raftd.embed.machines import Machine, Machines
 from raftd.embed.member_handle import MemberHandle
-from raftd.embed.object_offload import ObjectOffload
 from raftd.embed.options import NodeOptions, config_of
 from raftd.embed.term import Term
 from raftd.member import Member
@@ -30,6 +29,7 @@ from raftd.state_machine.interface import CommandRefused
 from raftd.storage.kvstore import LockedError, StoreError
 from raftd.telemetry.events import EventLog
 from raftd.telemetry.logger import new_log
+from raftd.telemetry.offload import Offload
 from raftd.telemetry.timing import now_ms
 from raftd.transport.tls import Security
 from raftwire import AsyncClient, AsyncKv, AsyncLease, AsyncLock, InProcess, admin as requests
@@ -151,7 +151,7 @@ class Node:
                 await asyncio.wait({self._closing})
             self._closing = self._access.failure = None
             self._machines.attach()
-            self._offload = offload = ObjectOffload(self._machines.links)
+            self._offload = offload = Offload(self._machines.holds_up_loop)
             try:
                 await self._start(*await self._open())
             except BaseException:

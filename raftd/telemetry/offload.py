@@ -6,7 +6,7 @@ import contextvars
 import io
 import logging
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
@@ -21,10 +21,17 @@ _logger: Final = logging.getLogger("raftd")
 
 
 class Offload(logging.Filter):
-    """Until `close`, a thread handles the records that ``raftd`` logs on the running loop."""
+    """Until `close`, a thread handles the records that ``raftd`` logs on the running loop.
 
-    def __init__(self) -> None:
+    Args:
+        holds_up_loop: Returns whether the loop may be waiting for the calling thread, whose
+            records are then taken too.
+    """
+
+    def __init__(self, holds_up_loop: Callable[[], bool] = lambda: False) -> None:
         super().__init__()
+        self._holds_up_loop = holds_up_loop
+        self._pid = os.getpid()
         self._loop = asyncio.get_running_loop()
         self._backlog = Backlog()
         # A new list, because other threads may be iterating over the old one.
@@ -32,15 +39,16 @@ class Offload(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Take a record from the loop, unless all its handlers only keep it in memory."""
-        try:
-            if asyncio.get_running_loop() is not self._loop:
-                return True
-        except RuntimeError:
-            return True
-        if not any(map(_may_block, _handlers_of(record))):
+        if not (self._would_stall_loop() and any(map(_may_block, _handlers_of(record)))):
             return True
         self._backlog.put(partial(contextvars.copy_context().run, _handle, record), _RECORD_BYTES)
         return False
+
+    def _would_stall_loop(self) -> bool:
+        with contextlib.suppress(RuntimeError):
+            if asyncio.get_running_loop() is self._loop:
+                return True
+        return os.getpid() == self._pid and self._holds_up_loop()  # A child lacks our thread.
 
     async def close(self) -> None:
         """End the thread, and wait a short time for the records that it still has."""

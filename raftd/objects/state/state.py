@@ -89,6 +89,11 @@ class State:
         """Whether the program's objects may differ from those that a call gets."""
         return bool(self.untraced or self.handed_out)
 
+    def is_locked_here(self) -> bool:
+        """Return whether this thread holds one of the locks."""
+        locks: tuple[Any, ...] = self.lock, self.trace_lock
+        return any(lock._is_owned() for lock in locks)  # As ``threading.Condition`` asks.
+
     def may_differ(self, key: Attribute) -> bool:
         """Return whether a read or the program may have changed this attribute."""
         return key in self.untraced or key in self.handed_out or key in self.tied_properties
