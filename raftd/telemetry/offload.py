@@ -19,6 +19,9 @@ _POLL_SECONDS: Final = 0.005
 
 _logger: Final = logging.getLogger("raftd")
 
+_delivered: Final = contextvars.ContextVar[logging.LogRecord | None]("delivered", default=None)
+"""It passes the filter again, and under gevent the thread then sees the node's running loop."""
+
 
 class Offload(logging.Filter):
     """Until `close`, a thread handles the records that ``raftd`` logs on the running loop.
@@ -39,6 +42,8 @@ class Offload(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Take a record from the loop, unless all its handlers only keep it in memory."""
+        if record is _delivered.get():
+            return True
         if not (self._would_stall_loop() and any(map(_may_block, _handlers_of(record)))):
             return True
         self._backlog.put(partial(contextvars.copy_context().run, _handle, record), _RECORD_BYTES)
@@ -85,4 +90,5 @@ def _handle(record: logging.LogRecord) -> None:
         if isinstance(handler, logging.StreamHandler):
             with contextlib.suppress(AttributeError, OSError, ValueError):
                 wait_until_writable(handler.stream.fileno())
+    _delivered.set(record)
     _logger.handle(record)

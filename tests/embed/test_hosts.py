@@ -284,3 +284,19 @@ def test_under_gevent_a_forked_child_does_not_run_the_node(program, tmp_path, pe
     """
     assert program(text, GEVENT).wait(60) == 0
     assert stored(tmp_path, peers) == {"a": 1, "b": 2}
+
+
+@pytest.mark.parametrize("handler", ["handlers.BufferingHandler(999)", "FileHandler('log')"])
+@pytest.mark.parametrize("first", ["", "import raftd.objects\n"], ids=["early", "late"])
+def test_under_gevent_a_running_node_logs(program, handler, first):
+    pytest.importorskip("gevent")
+    text = f"""
+        import logging.handlers
+        handler, logged = logging.{handler}, threading.Event()
+        handler.addFilter(lambda record: logged.set() or True)
+        logging.basicConfig(level="INFO", handlers=[handler])
+        with node:
+            shared.set("a", 1)
+            logged.wait()
+    """
+    assert program(text, first + GEVENT).wait(30) == 0
