@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import ClassVar, Final
 
+from raftwire._transport._waits import new_rlock
 from raftwire.limits import MIB
 
 BYTES_MAX: Final = 1 * MIB
@@ -29,14 +30,15 @@ class Backlog:
     def __init__(self) -> None:
         self._writes: deque[tuple[Write, int]] = deque()  # The first one is being carried out.
         self._bytes = 0
-        self._changed = threading.Condition()
+        self._lock = new_rlock()  # An interrupt can leave ``with self._changed`` locked.
+        self._changed = threading.Condition(self._lock)
         self._closed = False
         self._thread = threading.Thread(target=self._run, name="raftd log", daemon=True)
         self._thread.start()
 
     def put(self, write: Write, size: int) -> None:
         """Queue the write of ``size`` bytes; drop it if too many wait. Size 0 is never dropped."""
-        with self._changed:
+        with self._lock:
             if size and self._bytes >= BYTES_MAX:
                 Backlog.dropped += 1
                 return
@@ -46,7 +48,7 @@ class Backlog:
 
     def _run(self) -> None:
         while True:
-            with self._changed:
+            with self._lock:
                 self._changed.wait_for(lambda: self._writes or self._closed)
                 if not self._writes:
                     return
@@ -56,7 +58,7 @@ class Backlog:
             except Exception:
                 Backlog.dropped += 1
             del write  # It may keep a traceback, and with it a whole node.
-            with self._changed:
+            with self._lock:
                 self._writes.popleft()
                 self._bytes -= size
                 if not self._writes:
@@ -65,7 +67,7 @@ class Backlog:
 
     def close(self) -> None:
         """Let the thread end once it has written everything."""
-        with self._changed:
+        with self._lock:
             self._closed = True
             self._changed.notify_all()
 

@@ -458,3 +458,27 @@ def test_a_signal_that_interrupts_no_system_call_ends_the_wait_for_a_term(short_
 def test_a_signal_that_interrupts_no_system_call_ends_the_wait_for_a_member(short_dir):
     joining = f"2, join='127.0.0.1:{free_port()}', listen=sys.argv[1], **options"
     run(f"{SIGNAL_IN_THREAD}raftd.BlockingNode({joining}).start(); sys.exit(1)", short_dir)
+
+
+WARNING_READ = """
+import logging.handlers
+logging.root.addHandler(logging.handlers.BufferingHandler(1))
+
+class Noisy(raftd.Replicated):
+    @raftd.readonly
+    def read(self, number):
+        record = logging.makeLogRecord({"levelno": logging.WARNING})
+        return handled_at(number, lambda: logging.getLogger("raftd").handle(record))
+
+noisy = Noisy()
+with raftd.BlockingNode(1, {1: sys.argv[1]}, objects={"noisy": noisy}, **options):
+    for number in itertools.count():
+        if not noisy.read(number):
+            break
+        noisy.read.blocking(-1)
+assert number > 10
+"""
+
+
+def test_the_node_can_log_after_the_warning_of_a_read_was_interrupted(short_dir):
+    run(WARNING_READ, short_dir)
