@@ -361,12 +361,12 @@ class _Admission:
         if schema.family != schemas.HOOKS or not any(each.type for each in schema.parts.values()):
             return False
         is_implied = part.is_added if own.family == schemas.TUPLE else part.is_implied
-        first = part.first if is_implied else None
+        first, implied = (part.first, part.implied) if is_implied else (None, None)
         default = None if key in own.parts else part.default
         return (
             bool(own.hashing and part.is_compared)
-            and first != default  # Otherwise the key leaves the field out.
-            and any(_instances_in(gone, first, default))
+            and implied != default  # Otherwise the key leaves the field out.
+            and any(_instances_in(gone, first, implied, default))
             and any(sets_in(each, marker) for each in (self._tables, self._state.initial or {}))
         )
 

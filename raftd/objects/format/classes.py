@@ -347,6 +347,7 @@ class Record(Form):
         for name, values in self._initials.items():
             default, unvalidated = (None if each is _MISSING else text(each) for each in values)
             default = self.made(name, text) or default
+            written = text(self.defaults[name]) if default and name in self.defaults else None
             has_value = values[0] is not _MISSING or None in self._made[name]
             field = self._validated.get(name)
             is_optional = name in self.defaults or name in self._factories
@@ -361,7 +362,8 @@ class Record(Form):
                 is_hashed=self._is_hashed(name),
                 is_ordered=self.is_ordered and self.is_compared(name),
                 is_copied=self._is_copied(name),
-                is_implied=name in self.defaults and text(self.defaults[name]) is not None,
+                is_implied=written is not None,
+                written=None if written == default else written,
                 # A factory may be a clock, which gives another value at each start.
                 is_fixed=not (has_factory or self._can_follow(name, text)),
                 type="" if field is None else pydantic_fields.type_name(hint, BY_TYPE),

@@ -123,7 +123,7 @@ def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any])
             if applying.has_placeholders and _is_implied_instance(value, part):
                 continue
             key = _field_key(value)
-            if not part.is_implied or key != _first_key(schema, field):
+            if not part.is_implied or key != _implied_key(schema, field):
                 fields[field] = key
     if isinstance(form := classes.BY_TYPE.get(type(item)), classes.Record):
         for field, value in form.compared(item).items():
@@ -142,14 +142,17 @@ def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any])
 
 def _is_implied_instance(value: Any, part: schemas.Part) -> bool:
     """Recognize a first default without making its key, which may need hooks that are gone."""
-    if not (part.is_implied and schemas.has_class(part.first)) or placeholders.find(value) is None:
+    if (
+        not (part.is_implied and schemas.has_class(part.implied))
+        or placeholders.find(value) is None
+    ):
         return False
-    return text_of(value) == text_of(parse_text(part.first or "null"))
+    return text_of(value) == text_of(parse_text(part.implied or "null"))
 
 
-def _first_key(schema: Schema, field: str) -> Any:
+def _implied_key(schema: Schema, field: str) -> Any:
     if field not in schema.cache:
-        schema.cache[field] = _field_key(parse_text(schema.parts[field].first or "null"))
+        schema.cache[field] = _field_key(parse_text(schema.parts[field].implied or "null"))
     return schema.cache[field]
 
 

@@ -46,7 +46,7 @@ class Part(NamedTuple):
     is_hashed: bool = True  # False with ``hash=False``.
     is_ordered: bool = False  # ``<`` compares it, by its position in the class.
     is_copied: bool = True  # ``dataclasses.replace`` passes it on.
-    is_implied: bool = False  # The key of a set leaves it out while it has the value `first`.
+    is_implied: bool = False  # The key of a set leaves it out while it has the value `implied`.
     is_fixed: bool = False  # A member cannot follow another value than its own.
     type: str = ""  # That to which the class converts the field. Of hooks: the built-in base.
     is_added: bool = False  # The class was recorded without it.
@@ -58,9 +58,16 @@ class Part(NamedTuple):
     is_indirect: bool = False
     is_unstorable: bool = False  # Its default cannot be stored, so a call that keeps it fails.
     aliases: tuple[str, ...] = ()  # Its other names on any node: aliases, or a field's new name.
+    # The default that the keys of release 0.3.0 leave out, if pydantic converts it to `first`.
+    written: str | None = None
+
+    @property
+    def implied(self) -> str | None:
+        return self.written or self.first
 
     def values(self) -> list[str]:
-        return [each for each in (self.first, self.default, self.unvalidated) if each is not None]
+        texts = self.first, self.default, self.unvalidated, self.written
+        return [each for each in texts if each is not None]
 
 
 _DEFAULT: Final = (
@@ -199,7 +206,7 @@ def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> 
         parts = {key: _moved(key, part, members) for key, part in recorded.parts.items()}
         for key, part in members[0].parts.items() if members else ():
             if key not in parts and all(key in member.parts for member in members):
-                parts[key] = part._replace(is_added=True, is_implied=True)
+                parts[key] = part._replace(is_added=True, is_implied=True, written=None)
         if parts == recorded.parts:
             return None
         result = Schema(recorded.family, parts, recorded.number + 1, recorded.hashing)
