@@ -1,7 +1,6 @@
 """Carries the calls of a replicated object to the node in the same process."""
 
 import asyncio
-import logging
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
@@ -13,6 +12,7 @@ from raftd.objects.apply.machine import ObjectMachine
 from raftd.objects.apply.persist import initial_values_command, shapes_command
 from raftd.objects.apply.recording import key_commands
 from raftd.objects.calling.retries import Retries, Steps, Unanswered, result_of, send_call
+from raftd.objects.format import log
 from raftd.objects.format.batch import EMPTY_BATCH
 from raftd.objects.format.calls import ObjectCall
 from raftd.objects.format.features import (
@@ -27,8 +27,6 @@ from raftd.objects.state.runner import run_read
 from raftd.state_machine.applier import ApplyOutcome
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.steps import run_steps_async
-
-_log = logging.getLogger("raftd")
 
 
 class NodeLink(ObjectRoute):
@@ -63,6 +61,10 @@ class NodeLink(ObjectRoute):
     @property
     def closed(self) -> bool:
         return self.access.closed and self.access.failure is None
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.access.member is None
 
     def not_running(self) -> Exception:
         return self.access.not_running()
@@ -169,7 +171,7 @@ class NodeLink(ObjectRoute):
                 if error.code != Code.TOO_LARGE:
                     raise
                 self._state.sends_initial_values = False
-                _log.warning(
+                log.warning(
                     "the initial values of %s exceed max_entry_bytes, so they are not compared:"
                     " __init__ must make the same ones on every member",
                     self._machine.name,

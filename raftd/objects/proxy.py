@@ -2,7 +2,6 @@
 
 import dis
 import inspect
-import logging
 from abc import abstractmethod
 from collections.abc import Iterator
 from functools import lru_cache, partial
@@ -11,6 +10,7 @@ from types import CodeType
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from raftd.objects.format import log
 from raftd.objects.format.calls import ObjectCall, join
 from raftd.objects.format.codec import is_storable
 from raftd.objects.format.features import applying, converting
@@ -194,7 +194,7 @@ def _may_be_outdated(
 
 @lru_cache(1024)
 def _warn_of_kept_cache(where: str) -> None:
-    logging.getLogger("raftd").warning(
+    log.warning(
         "this client keeps the first value of the cached property %s, because no method was seen to"
         " invalidate it, or the value cannot be stored; if that is right, make it private and name"
         " it in local= of the class; otherwise use it through a read-only method",

@@ -1,5 +1,6 @@
 """Warnings about objects are true, and no log handler holds up the node or changes a result."""
 
+import io
 import logging
 import queue
 import socket
@@ -69,7 +70,7 @@ def test_no_call_searches_a_tuple_of_the_class(kind, tmp_path, caplog):
     assert caplog.text.count("Shop.rows is a value of the class") == 1
 
 
-@pytest.mark.parametrize(
+each_use = pytest.mark.parametrize(
     ("use", "word"),
     [
         (lambda shop: shop.fill(), "_memo"),
@@ -80,6 +81,9 @@ def test_no_call_searches_a_tuple_of_the_class(kind, tmp_path, caplog):
     ],
     ids=["read", "linearizable read", "setter", "call", "deep call"],
 )
+
+
+@each_use
 def test_a_handler_that_blocks_and_raises_is_harmless(use, word, tmp_path, monkeypatch):
     served, outcomes = threading.Event(), queue.Queue()
 
@@ -96,3 +100,37 @@ def test_a_handler_that_blocks_and_raises_is_harmless(use, word, tmp_path, monke
         shop.add()
         served.set()
         assert outcomes.get(timeout=10)
+
+
+@each_use
+@pytest.mark.parametrize("place", ["factory", "filter"])
+def test_so_is_logging_code_that_no_thread_takes_over(use, word, place, tmp_path, monkeypatch):
+    failed = threading.Event()
+
+    def check(record):
+        if word in record.getMessage():
+            failed.set()
+            raise LookupError("there is no current request")
+        return record
+
+    handler, logger = logging.StreamHandler(io.StringIO()), logging.getLogger("raftd")
+    monkeypatch.setattr(logger, "handlers", [handler])
+    monkeypatch.setattr(logger, "propagate", False)
+    if place == "factory":
+        monkeypatch.setattr(logging, "_logRecordFactory", lambda *a: check(logging.LogRecord(*a)))
+    else:
+        handler.addFilter(check)
+    with _node(raftd.BlockingNode, shop := Shop(), tmp_path) as node:
+        node.ready()
+        use(shop)
+    assert failed.is_set()
+
+
+def test_reads_and_setters_warn_only_while_the_node_runs(tmp_path, caplog):
+    with _node(raftd.BlockingNode, shop := Shop(), tmp_path / "closed"):
+        pass
+    shop.level = shop.fill()
+    assert "has changed" not in caplog.text
+    with _node(raftd.BlockingNode, shop := Shop(), tmp_path / "running"):
+        shop.level = shop.fill()
+    assert caplog.text.count("has changed") == 2

@@ -1,7 +1,6 @@
 """The state machine that applies the calls of a replicated object."""
 
 import json
-import logging
 import threading
 import time
 from collections import OrderedDict
@@ -22,7 +21,7 @@ from raftd.objects.apply.persist import (
 from raftd.objects.apply.queries import ASK_AGAIN, CHUNK, READ, Queries
 from raftd.objects.apply.version1 import RECORD_KEY, apply_call, first_record, tables_of
 from raftd.objects.calling.local import capture, place_of
-from raftd.objects.format import classes
+from raftd.objects.format import classes, log
 from raftd.objects.format.batch import groups_in, remembered
 from raftd.objects.format.calls import join, parse_command, portable
 from raftd.objects.format.codec import decode, encode
@@ -50,8 +49,6 @@ from raftd.state_machine.stack import run_deep
 _SLOW_SECONDS: Final = 0.1
 _RECENT_COMMANDS_MAX: Final = 1000
 """Number of recent commands whose checksums are kept to compare with other members."""
-
-_log = logging.getLogger("raftd")
 
 
 def machine_of(instance: Stateful) -> "ObjectMachine":
@@ -317,7 +314,7 @@ class ObjectMachine(StateMachine):
         names = " or ".join(sorted({group.name for group in applied.groups}))
         if seconds > _SLOW_SECONDS:
             count = sum(len(group.arguments) for group in applied.groups)
-            _log.warning(
+            log.warning(
                 "%s.%s took %.1f s, in which the node did nothing else; a leader that takes longer "
                 "than the election timeout may be replaced",
                 kind,
@@ -328,7 +325,7 @@ class ObjectMachine(StateMachine):
             node_id, at, theirs = applied.seen
             mine, name = self._recent_commands.get(at, (theirs, ""))
             if mine != theirs:
-                _log.error(
+                log.error(
                     "%s differs between node %d and %s after %s (entry %d): the method is not "
                     "deterministic, or this one or an earlier one runs in another version",
                     kind,

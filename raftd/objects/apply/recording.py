@@ -5,7 +5,6 @@ those of their schema: release 0.3.0 made keys from the class as it was at the t
 """
 
 import json
-import logging
 import re
 import threading
 from collections.abc import Container, Iterator, Mapping, Sequence
@@ -13,7 +12,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
-from raftd.objects.format import classes, schemas
+from raftd.objects.format import classes, log, schemas
 from raftd.objects.format.calls import Command
 from raftd.objects.format.codec import decode_given, own_schema, parse_text, text_of
 from raftd.objects.format.defaults import follow
@@ -54,8 +53,6 @@ _RAISE_LIMIT: Final = "raise max_entry_bytes, and max_pending_bytes if it is low
 Features = frozenset[str]
 _Pair = tuple[str, str]  # A class and its schema, or a set and a key.
 
-_log = logging.getLogger("raftd")
-
 
 def own_schemas(state: State, only: Container[str] | None = None) -> dict[str, Schema]:
     """Return the schemas of this program: of its declared classes, and of the objects.
@@ -94,7 +91,7 @@ def _probed(form: classes.Form) -> Schema:
 
 
 def _warn_of_factory(name: str) -> None:
-    _log.warning(
+    log.warning(
         "the node is waiting for a default factory of %s, which it runs to record its value; if"
         " that needs this node, or a lock that the caller of start() holds, remove the factory and"
         " pass the field to the constructor",
@@ -111,7 +108,7 @@ def _has_schema(form: classes.Form) -> bool:
 
 @lru_cache(1024)
 def _warn_of_size(name: str, size: int) -> None:
-    _log.warning(
+    log.warning(
         "%s has %d members or fields, and the log records at most %d, so raftd cannot refuse an"
         " unsafe change of it; only add members, or store their values instead",
         name,
@@ -210,7 +207,7 @@ def _chunks(pairs: list[_Pair], entry_bytes: int) -> Iterator[list[_Pair]]:
 
 @lru_cache(1024)
 def _warn_of_entry(what: str, size: int, effect: str) -> None:
-    _log.warning("%s needs an entry of %d bytes, so %s; %s", what, size, effect, _RAISE_LIMIT)
+    log.warning("%s needs an entry of %d bytes, so %s; %s", what, size, effect, _RAISE_LIMIT)
 
 
 def _command(**keywords: Any) -> bytes:

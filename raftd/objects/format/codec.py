@@ -18,7 +18,6 @@ else is refused. No name in the data is ever imported.
 """
 
 import json
-import logging
 import math
 import re
 from collections import Counter, OrderedDict, defaultdict
@@ -29,7 +28,7 @@ from decimal import Decimal, localcontext
 from functools import lru_cache, partial
 from typing import Any, Final
 
-from raftd.objects.format import carried, classes, instances, placeholders, standard_types
+from raftd.objects.format import carried, classes, instances, log, placeholders, standard_types
 from raftd.objects.format.features import OUTSIDE, applying, converting, using, using_schemas
 from raftd.objects.format.instances import Stored
 from raftd.objects.format.nesting import parse_without_stack
@@ -69,7 +68,6 @@ _SETS: Final = frozenset({set, frozenset, OrderedSet, OrderedFrozenSet})
 _CONTAINERS: Final[dict[str, Any]] = {"tuple": tuple, "set": set, "frozenset": frozenset}
 _ORDERED_CONTAINERS: Final = _CONTAINERS | {"set": OrderedSet, "frozenset": OrderedFrozenSet}
 
-_log = logging.getLogger("raftd")
 _dumps = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 _dumps_utf8 = json.JSONEncoder(
     separators=(",", ":"), check_circular=False, ensure_ascii=False
@@ -298,7 +296,7 @@ def hashable(value: Any) -> Any:
 
 @lru_cache(1024)
 def _warn(where: str, given: str, stored: str) -> None:
-    _log.warning("%s holds %s, which is stored as %s and read back as that", where, given, stored)
+    log.warning("%s holds %s, which is stored as %s and read back as that", where, given, stored)
 
 
 class _Encoder:

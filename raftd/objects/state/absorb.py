@@ -1,10 +1,10 @@
 """Finds what has changed in the objects that a call has run on, and writes it to the drafts."""
 
-import logging
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from raftd.objects.format import log
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import Unstorable, decode, encode, is_tagged
 from raftd.objects.format.features import applying, using_schemas
@@ -330,7 +330,7 @@ class _Collector:
 
 @lru_cache(1024)
 def _warn_of_removal(where: str, name: str) -> None:
-    logging.getLogger("raftd").warning(
+    log.warning(
         "a call invalidates %s only on the members that have filled it, so one that catches up by"
         " a snapshot may keep its former value; if it depends on stored data, write"
         " self.__dict__.pop(%r, None) without a condition",

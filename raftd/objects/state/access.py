@@ -145,7 +145,7 @@ class Watch:
         changed, hidden_visits = set(), {}
         for key, visit in self._visits.items():
             if visit.is_costly and key in self._used:
-                advice.warn_of_cost(advice.where(state, *key))
+                advice.give(advice.warn_of_cost, state, *key)
             if not (paths := visit.end()):
                 continue
             changed.add(key)
@@ -164,15 +164,15 @@ class Watch:
             after = private.present(instance, key[1])
             if (is_same := are_equal(before, after)) or _serves_process(state, before, after):
                 if not is_same:
-                    advice.warn_of_trace(advice.where(state, *key))
+                    advice.give(advice.warn_of_trace, state, *key)
                 if not (is_same and self._hand_over(instance, key)):
                     state.untraced.pop(key, None)
                 changed.discard(key)
             elif self._setter:
                 changed.add(key)
-                advice.warn_of_setter(advice.where(state, key[0], self._setter), key[1])
+                advice.give(advice.warn_of_setter, state, key[0], self._setter, key[1])
             else:
-                advice.warn_of_read(advice.where(state, *key))
+                advice.give(advice.warn_of_read, state, *key)
         for key in changed.intersection(self._groups):
             for (holder, alias), saved in self._groups[key].items():
                 holder.untraced[alias] = (saved.copy,)

@@ -4,10 +4,10 @@ Each member has other reads, so a replicated method never sees such a value. The
 reads fill and use together are one cache, which is kept or reset as a whole.
 """
 
-import logging
 from functools import lru_cache
 from typing import Any
 
+from raftd.objects.format import log
 from raftd.objects.format.codec import decode
 from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.state import advice
@@ -73,7 +73,7 @@ def is_lent(state: State, key: Attribute, value: Any, where: str) -> bool:
 
 @lru_cache(1024)
 def _warn_of_function(where: str) -> None:
-    logging.getLogger("raftd").warning(
+    log.warning(
         "%s caches a function, which is taken to belong to this process; stored data that it has"
         " captured is a copy, so it may be outdated, and members may differ if a call uses it;"
         " make it a method or a plain property, or name it in local= if it has captured none",
@@ -152,5 +152,5 @@ def whole(state: State, keys: set[Attribute]) -> set[Attribute]:
         if (others := (state.caches[key] & left) - found) and is_filled(state, key):
             found |= others
             for other in others & state.tied_properties:
-                advice.warn_of_reset(advice.where(state, *other))
+                advice.give(advice.warn_of_reset, state, *other)
     return found

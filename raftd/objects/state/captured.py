@@ -8,7 +8,6 @@ Captured private data and memoized methods are not compared; a starting node nam
 """
 
 import gc
-import logging
 import sys
 import weakref
 from collections.abc import Callable, Iterable
@@ -16,7 +15,7 @@ from functools import _lru_cache_wrapper, lru_cache
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final
 
-from raftd.objects.format import classes
+from raftd.objects.format import classes, log
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import text_of
 from raftd.objects.format.features import OUTSIDE, using
@@ -30,8 +29,6 @@ _HOLDERS_MAX: Final = 1024
 
 _Reached = dict[int, tuple[str, Any]]
 """By id: the first attribute that leads to an object, and that object."""
-
-_log = logging.getLogger("raftd")
 
 
 def note_replaced(state: State, path: str, value: Any) -> None:
@@ -114,7 +111,7 @@ def warn_of_unseen(state: State) -> None:
             _warn_of_memo(where)
     both = (key for key in data.keys() & captured.keys() if private.is_mutable(data[key][1]))
     for where, owner in sorted({(captured[key][0], data[key][0]) for key in both}):
-        _log.warning(
+        log.warning(
             "%s has captured %s or a part of it, so it misses the changes of calls, and its own"
             " are not stored; let it reach that data through a method of the object, or name"
             " the data in local= of the class if it belongs to this process",
@@ -131,7 +128,7 @@ def warn_of_unseen(state: State) -> None:
 
 
 def _warn_of_detached(where: str) -> None:
-    _log.warning(
+    log.warning(
         "%s holds a replicated object that does not belong to the node, so until a replicated"
         " method has stored it, direct calls of it change only this process; give it a public"
         " attribute of its own in __init__, or make it private and name it in local= of the class",
@@ -140,7 +137,7 @@ def _warn_of_detached(where: str) -> None:
 
 
 def _warn_of_memo(where: str) -> None:
-    _log.warning(
+    log.warning(
         "%s has an lru_cache, which neither a snapshot nor a failed call resets; if it depends on"
         " stored data, reads may be wrong, so memoize a function of its arguments alone, or let a"
         " read-only method fill a private dict",
@@ -169,7 +166,7 @@ class Originals:
         for path, where in changed.items():
             state.replaced = {key: each for key, each in state.replaced.items() if each[0] != path}
             state.holders.clear()
-            _log.warning(
+            log.warning(
                 "the value that __init__ gave to %s has changed in a call that uses %s, but it is"
                 " not the stored one; to store such changes use self.%s, otherwise assign a copy",
                 path,

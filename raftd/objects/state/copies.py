@@ -5,10 +5,10 @@ listener may edit one before it passes it on. A closure may have meant to store 
 logs a warning.
 """
 
-import logging
 from functools import lru_cache, partial
 from typing import Any
 
+from raftd.objects.format import log
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.state.base import Stateful, dict_of
 from raftd.objects.state.containers import copy_containers
@@ -60,7 +60,7 @@ class ItemCopies:
 
 @lru_cache(1024)
 def _warn_of_change(where: str) -> None:
-    logging.getLogger("raftd").warning(
+    log.warning(
         "a callback of a replicated method has changed its copy of an item of %s, which is not the"
         " stored one; to store such changes, pass the item to the callback as an argument",
         where.removesuffix(".items"),

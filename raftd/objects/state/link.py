@@ -59,6 +59,11 @@ class ObjectRoute(ABC):
         """Whether the program has closed the node or client."""
         return False
 
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the object has a node that is not open in this process, as after a fork."""
+        return False
+
     def not_running(self) -> Exception:
         """Return the error of using an object whose node has not started."""
         return RuntimeError("the object's node does not run")

@@ -9,7 +9,6 @@ files and connections.
 
 import dataclasses
 import enum
-import logging
 import operator
 import re
 import sys
@@ -28,7 +27,7 @@ from types import (
 )
 from typing import Any, Final, NoReturn
 
-from raftd.objects.format import classes, standard_types
+from raftd.objects.format import classes, log, standard_types
 from raftd.objects.format.carried import carried_by
 from raftd.objects.format.codec import Unstorable, parse_text, text_of
 from raftd.objects.format.features import applying
@@ -68,13 +67,11 @@ _SHARED_PROTOCOLS: Final = (
 _SHARED_DATA: Final = (PurePath, tzinfo, re.Match, MappingProxyType, MappingView)
 """Values that methods may get without a copy, although they do not serve the process."""
 
-_log = logging.getLogger("raftd")
-
 
 @lru_cache(1024)
 def warn_of_guess(where: str, why: str) -> None:
     """Say once that an attribute is taken to belong to the process."""
-    _log.warning(
+    log.warning(
         "%s %s, so it is taken to belong to this process, and its changes are not stored; if that"
         " is right, name it in local= of the class; otherwise keep the data in a public attribute",
         where,
@@ -85,7 +82,7 @@ def warn_of_guess(where: str, why: str) -> None:
 @lru_cache(1024)
 def warn_of_class_value(owner: str, name: str, route: str) -> None:
     """Say once that calls get a mutable value of a class without a copy."""
-    _log.warning(
+    log.warning(
         "%s.%s is a value of the class, and calls get it without a copy %s, so its changes are not"
         " stored; if it is data, set it in __init__ under a public name; if it is a constant, write"
         " its name in capitals",

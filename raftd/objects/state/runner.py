@@ -1,13 +1,13 @@
 """Runs calls and reads on a state, in the same way with and without a node."""
 
 import decimal
-import logging
 from collections.abc import Callable
 from dataclasses import replace
 from functools import lru_cache
 from threading import get_ident
 from typing import Any, Final
 
+from raftd.objects.format import log
 from raftd.objects.format.calls import Command, MethodSpec, join
 from raftd.objects.format.codec import decode, encode_result
 from raftd.objects.format.features import applying, using
@@ -229,7 +229,7 @@ def read_before_call(state: State, name: str, read: Callable[[], Any]) -> Any:
 
 @lru_cache(1024)
 def _warn_of_former_state(where: str) -> None:
-    logging.getLogger("raftd").warning(
+    log.warning(
         "a callback of a replicated method calls the read-only method %s, which sees the state"
         " before that call; to see its changes, pass the result to the callback instead",
         where,

@@ -35,7 +35,7 @@ class Ties:
         if not (filled or stored):
             return False
         for key in self.bypassed - stored:
-            advice.warn_of_bypass(advice.where(state, *key))
+            advice.give(advice.warn_of_bypass, state, *key)
         lasting = self._join_properties(filled, stored) if self.properties else []
         if self.bypassed or not state.tied_properties.isdisjoint(self.properties):
             self._unhidden = filled
@@ -91,4 +91,4 @@ def _value(state: State, key: Attribute) -> tuple[Any, ...]:
 
 def _warn(state: State, key: Attribute, others: set[Attribute]) -> None:
     names = ", ".join(sorted(name for _, name in others))
-    advice.warn_of_unsaved(advice.where(state, *key), names)
+    advice.give(advice.warn_of_unsaved, state, *key, names)
