@@ -7,7 +7,7 @@ import itertools
 
 import pytest
 
-from tests.objects.changes.cluster import Cluster
+from tests.objects.changes.cluster import Cluster, Program
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -111,3 +111,68 @@ def test_a_schema_changes_no_key(kind, field):
 def test_nor_does_a_default_that_only_a_model_can_have(hint, default, items):
     parts = {"head": MODEL % ", validate_default=True", "hint": hint, "default": default}
     assert _keys(4, items, **parts) == _keys(3, items, **parts)
+
+
+HOLDERS = """
+class Box:
+    def __init__(self, part):
+        self.part = part
+
+raftd.storable(Box, encode=lambda box: box.part, decode=Box)
+
+@raftd.storable
+@dataclass(frozen=True)
+class Note:
+    part: object = field(hash=False)
+"""
+PLACES = ["Box(%s)", "Box([Box(%s)])", "Note(dict(é=%s))", "Note(Box(%s))"]
+HEADS = [MODEL % "", "@dataclass\nclass Tag:", "class Tag(NamedTuple):"]
+
+
+@pytest.mark.sample(10)
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("head", [*HEADS, MODEL % ", validate_default=True"])
+@pytest.mark.parametrize(("hint", "default", "other"), FIELDS)
+def test_nor_that_of_an_item_around_the_class(place, head, hint, default, other):
+    parts = {"head": head, "hint": hint, "default": default + HOLDERS}
+    items = f"[{place % 'Tag()'}, {place % f'Tag(x={other})'}]"
+    assert _keys(4, items, **parts) == _keys(3, items, **parts)
+
+
+@pytest.mark.sample(10)
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("head", HEADS)
+@pytest.mark.parametrize("new", ["0", "(1, 'é')", "Inner()", "Bits.B", "Fraction(1, 3)"])
+def test_an_item_is_found_while_a_class_in_it_gains_and_loses_a_field(place, head, new):
+    first, second = (
+        SOURCE.format(head=head, hint="int", default=f"1{more}{HOLDERS}")
+        for more in ("", f"\n    a: object = {new}")
+    )
+    cluster = Cluster(first)
+
+    def add(node, tag):
+        return cluster.call(node, "tags.add", eval(place % tag, vars(node.program.enter())))
+
+    assert add(cluster.nodes[0], "Tag()")
+    for source, node in itertools.product((second, first), cluster.nodes):
+        node.program.enter()
+        node.start(Program(source), node.checkpoint())
+        cluster.prepare(node)
+        assert not any(add(each, "Tag()") for each in cluster.nodes)
+        if source is second and node is cluster.nodes[-1]:
+            assert not add(node, f"Tag(a={new})")
+            assert add(node, "Tag(a=False)")
+
+
+@pytest.mark.parametrize(
+    ("head", "unset"),
+    [
+        (MODEL % "", "_y: int"),
+        ("@dataclass(frozen=True)\nclass Tag:", "y: int = field(init=False)"),
+    ],
+)
+def test_an_item_with_an_unset_field_is_found(head, unset):
+    cluster = Cluster(SOURCE.format(head=head, hint="int", default=f"1\n    {unset}"))
+    node = cluster.nodes[0]
+    cluster.call(node, "tags.add", node.program.enter().Tag())
+    assert node.program.enter().Tag() in node.root.tags

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from raftd.objects.format import classes, instances, placeholders, schemas
 from raftd.objects.format.codec import (
+    TAG,
     Unstorable,
     decode,
     dump,
@@ -66,9 +67,47 @@ def key_of_row(key: str, row: bytes) -> str:
 
 
 def _key(item: Any) -> str:
-    key = without_defaults(encode(_canonical(item), _WHERE, quiet=True))
+    key = _encoded(_canonical(item))
     # Stored keys have escaped text, at every cluster version.
     return (key if key.isascii() else dump(parse(key), utf8=False)).decode()
+
+
+def _encoded(value: Any) -> bytes:
+    data = without_defaults(encode(value, _WHERE, quiet=True))
+    return dump(_stable(parse(data)), utf8=True) if applying.schemas and _TAGGED in data else data
+
+
+def _stable(found: Any) -> Any:
+    """Return parsed JSON without the parts that a later schema would write differently.
+
+    Instances enter a key as JSON in the data of hooks, and in a field that has no hash.
+    """
+    if type(found) is not dict:
+        return list(map(_stable, found)) if type(found) is list else found
+    if TAG in found and found[TAG][0] == "class":
+        name, data = found[TAG][1][:2]
+        schema = applying.schemas.get(name)
+        if schema and schema.family == schemas.FLAG and NAMES in found:
+            bits, later = instances.later_flags(Stored(name, data, found), schema)
+            return {TAG: ["class", [name, bits]], **({NAMES: later} if later else {})}
+        if schema and schema.family in schemas.RECORDS and type(data) is dict:
+            found = {TAG: ["class", [name, _without_implied(data, schema)]]}
+    return {key: _stable(value) for key, value in found.items()}
+
+
+def _without_implied(data: dict[str, Any], schema: Schema) -> dict[str, Any]:
+    kept = data.copy()
+    for field, part in schema.parts.items():
+        if not (part.is_implied and field in data):
+            continue
+        if (field, TAG) not in schema.cache:
+            row = encode(parse_text(part.implied or "null"), _WHERE, quiet=True, exact=True)
+            schema.cache[field, TAG] = dump(parse(without_defaults(row)), utf8=False)
+        if dump(data[field], utf8=False) == schema.cache[field, TAG]:
+            del kept[field]
+            if part.is_added and classes.FIELDS_SET in kept:  # As before it was recorded.
+                kept[classes.FIELDS_SET] = [k for k in kept[classes.FIELDS_SET] if k != field]
+    return kept
 
 
 def _canonical(item: Any) -> Any:
@@ -106,17 +145,16 @@ def _recorded(item: Any, schema: Schema, stored: Stored) -> Any:
         if applying.version or applying.features is _READING:
             lacking(f"the hooks of {name}")
         raise CannotApply(f"{_WHERE} needs the hooks of {name}, which this program lacks")
-    if schema.family == schemas.FLAG:
-        if any(part.is_fixed for part in schema.parts.values()):
-            return data
-        data, later = instances.later_flags(stored, schema)
-        notes = {NAMES: later} if later else {}
+    if schema.family == schemas.FLAG and any(part.is_fixed for part in schema.parts.values()):
+        return data
     return Unknown([name, data], notes)
 
 
 def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any]) -> Any:
     parts = schema.parts
     is_tuple, fields = schema.family == schemas.TUPLE, {}
+    for field in parts.keys() - data.keys():  # An unset field counts as its row is read.
+        data = data | {field: parse_text(parts[field].first or "null")}
     for field, value in data.items():
         part = parts.get(field)
         if part and part.is_compared and (part.is_added or not is_tuple):
@@ -160,7 +198,7 @@ def _field_key(value: Any) -> Any:
     try:
         return parse(_key(value).encode())
     except TypeError:  # The hash of its class may leave out a field that has none.
-        return without_defaults(encode(value, _WHERE, quiet=True)).decode()
+        return _encoded(value).decode()
 
 
 def _canonical_typed(item: Any) -> Any:
