@@ -12,7 +12,6 @@ from raftd.objects.apply.machine import machine_of
 from raftd.objects.calling.local import capture
 from raftd.objects.calling.methods import check_timeout
 from raftd.objects.format.features import applying
-from raftd.objects.state.state import State
 from raftd.state_machine.interface import StateMachine
 from raftd.state_machine.registry import BUILT_IN, UnknownStateMachine, create
 
@@ -40,7 +39,6 @@ class Machines:
         check_timeout(timeout)
         self._access, self._timeout = access, timeout
         self.links: list[NodeLink] = []
-        self._states: list[State] = []
         self.default = create(default) if isinstance(default, str) else self._add(default, "")
         for name in named:
             if not _NAME.fullmatch(name):
@@ -65,7 +63,6 @@ class Machines:
         # A class that overrides ``apply`` or another hook expects one call in each command.
         batches = hosted is machine
         self.links.append(NodeLink(self._access, machine, name, self._timeout, batches=batches))
-        self._states.append(machine.state)
         return hosted
 
     def find(self, name: str) -> StateMachine:
@@ -82,7 +79,7 @@ class Machines:
         It must not wait for a log handler then: a thread that logs the object holds the
         handler's lock while it waits for that of the object.
         """
-        return applying.features.in_entry or any(each.is_locked_here() for each in self._states)
+        return applying.features.in_entry or any(link.is_locked_here() for link in self.links)
 
     def attach(self) -> None:
         for link in self.links:

@@ -66,6 +66,9 @@ class NodeLink(ObjectRoute):
     def is_stopped(self) -> bool:
         return self.access.member is None
 
+    def is_locked_here(self) -> bool:
+        return self._state.is_locked_here()
+
     def not_running(self) -> Exception:
         return self.access.not_running()
 

@@ -126,7 +126,7 @@ def values_command(state: State, paths: list[str]) -> bytes | None:
     """Return the command that stores these attributes, and the objects around them."""
     related = [
         at
-        for at in sorted(state.unstored)
+        for at in state.unstored.copy()
         # A name that the command cannot express, as one with a dot, would be due for ever.
         if state.row(at) and INITIAL_PATH.fullmatch(at)
         if any(is_below(path, at) or is_below(at, path) for path in paths)

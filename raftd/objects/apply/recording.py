@@ -128,7 +128,7 @@ def note_mangled(state: State) -> None:
             if type(value) is not object and not hasattr(type(value), "__get__")
         ]
         names = filter(_MANGLED.fullmatch, {*own, *of_class} - layout(type(instance)).local)
-        if parts := {name: Part(is_indirect=name not in own) for name in sorted(names)}:
+        if parts := {name: Part(is_class_value=name not in own) for name in sorted(names)}:
             state.mangled[OBJECT_PREFIX + path] = Schema(schemas.OBJECT, parts)
 
 

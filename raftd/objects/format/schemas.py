@@ -6,9 +6,10 @@ and no key of a set is ever rewritten.
 """
 
 import json
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
+from itertools import product
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 from zlib import crc32
@@ -54,12 +55,12 @@ class Part(NamedTuple):
     unvalidated: str | None = None  # The default as it is written, if pydantic validates it.
     # A member without the field cannot tell its value in a new instance: its factory takes the
     # other fields, or it is a ``pydantic.Field`` that works only inside another class.
-    # Of an object's attribute: only the class has it, so it may be a constant.
     is_indirect: bool = False
     is_unstorable: bool = False  # Its default cannot be stored, so a call that keeps it fails.
     aliases: tuple[str, ...] = ()  # Its other names on any node: aliases, or a field's new name.
     # The default that the keys of release 0.3.0 leave out, if pydantic converts it to `first`.
     written: str | None = None
+    is_class_value: bool = False  # Of an object's attribute: only the class has it.
 
     @property
     def implied(self) -> str | None:
@@ -77,6 +78,7 @@ _DEFAULT: Final = (
     "is_indirect",
     "is_unstorable",
     "is_fixed",
+    "is_class_value",
 )
 _default_in: Final = attrgetter(*_DEFAULT)
 
@@ -264,20 +266,7 @@ def conflict(name: str, recorded: Schema, own: Schema, stored: Container[str] = 
     new = [key for key in own.parts if key not in recorded.parts]
     gained = new + [k for k, part in recorded.parts.items() if part.is_retired and k in own.parts]
     if own.family == OBJECT:
-        renamed = [
-            (a, b)
-            for a in lacked
-            for b in gained
-            if a.split("__", 1)[1] == b.split("__", 1)[1]
-            if a in stored or not (recorded.parts[a].is_indirect or own.parts[b].is_indirect)
-        ]
-        return "".join(
-            f"the attribute {old} would begin anew as {key}, because its class has another name;"
-            f" write self.{old} in the class"
-            + f", and {old} in its body"
-            * own.parts[key].is_indirect
-            for old, key in renamed[:1]
-        )
+        return _renamed_attribute(product(lacked, gained), recorded, own, stored)
     if lacked and gained:
         return undeclared_rename(name, lacked[0], gained[0])
     aliases = own.aliases.intersection(lacked) | recorded.aliases.intersection(gained)
@@ -334,6 +323,23 @@ def _shared_key(name: str, recorded: Schema, own: Schema) -> str:
             return (
                 f"{name}.{other} and {name}.{key} both began as {first}, so a set could not tell"
                 " them apart; give the older one its earlier value, or the newer one another"
+            )
+    return ""
+
+
+def _renamed_attribute(
+    pairs: Iterable[tuple[str, str]], recorded: Schema, own: Schema, stored: Container[str]
+) -> str:
+    """Return the conflict if a former and a new mangled name stand for the same attribute."""
+    for old, new in pairs:
+        if old.split("__", 1)[1] != new.split("__", 1)[1]:
+            continue
+        may_be_constant = recorded.parts[old].is_class_value or own.parts[new].is_class_value
+        if old in stored or not may_be_constant:
+            in_body = f", and {old} in its body" if own.parts[new].is_class_value else ""
+            return (
+                f"the attribute {old} would begin anew as {new}, because its class has another"
+                f" name; write self.{old} in the class{in_body}"
             )
     return ""
 
