@@ -1,9 +1,9 @@
 """A closure of ``__init__`` leads to the proxy of a `SharedNode`, and must act as with any node."""
 
-import socket
 from functools import cached_property, partial
 
 import raftd
+from raftctl.ports import free_port
 
 STATEMENTS = [
     "seen = self.count",
@@ -105,8 +105,7 @@ class Shop(raftd.Replicated):
 
 
 def _results(kind, directory):
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        peers = {1: f"127.0.0.1:{free.getsockname()[1]}"}
+    peers = {1: f"127.0.0.1:{free_port()}"}
     shop, timing = Shop(), {"election_timeout": 0.2, "heartbeat": 0.02}
     with kind(1, peers, data_dir=directory, objects={"shop": shop}, **timing):
         shop._listeners.append(lambda: "later")

@@ -3,12 +3,12 @@
 import io
 import logging
 import queue
-import socket
 import threading
 
 import pytest
 
 import raftd
+from raftctl.ports import free_port
 from raftd.objects.state import advice, private
 
 
@@ -45,8 +45,7 @@ class Shop(raftd.Replicated):
 
 
 def _node(kind, shop, directory):
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        peers = {1: f"127.0.0.1:{free.getsockname()[1]}"}
+    peers = {1: f"127.0.0.1:{free_port()}"}
     timing = {"election_timeout": 0.2, "heartbeat": 0.02}
     return kind(1, peers, data_dir=directory, objects={"shop": shop}, **timing)
 

@@ -181,4 +181,7 @@ Rebuilt = type("Rebuilt", (), dict(vars(Plain)))
     "body", ["parts = (NEW,)", "parts = [NEW]", "def __init__(self): self._part = NEW"]
 )
 def test_a_descriptor_of_another_class_does_not_prevent_a_start(kind, body):
-    Cluster(REBUILT + SHOP.format(options="", body=body.replace("NEW", f"{kind}()")))
+    body = body.replace("NEW", f"{kind}()") + "\n    add = Stock.add"
+    cluster = Cluster(REBUILT + SHOP.format(options="", body=body))
+    cluster.call(cluster.nodes[0], "add", "nail")
+    assert [node.root.last for node in cluster.nodes] == ["nail"] * 3
