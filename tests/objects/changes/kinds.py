@@ -43,6 +43,7 @@ class Case:
     advice: str = ""
     is_hashable: bool = True
     defaults: dict = field(default_factory=dict)
+    advice_in_sets: str = ""  # A second obstacle, which the refusal may name instead.
 
     @property
     def name(self):
@@ -167,8 +168,7 @@ def _record_cases(kind):
         is_hidden = can_be_hidden and has_dict and "dataclass" in kind
         hidden = {"verdict": REFUSED, "advice": "would hide"} if is_hidden else {}
         removed = hidden or {"verdict": IF_STORED, "advice": "keep the field"}
-        # With both obstacles, a set could name either.
-        more = {"is_hashable": False} if is_hidden else {}
+        more = {"advice_in_sets": "keep the field"} if is_hidden else {}
         yield case(f"a field becomes {what}", [_A, _B, _C], without, **removed, **more)
         yield case(f"{what} becomes a field", without, [_A, _B, _C], defaults={"c": 7}, **hidden)
     yield case("a field is renamed", first, record(kind, renamed, "renamed={'z': 'b'}"))

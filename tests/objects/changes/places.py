@@ -12,6 +12,13 @@ class Place(NamedTuple):
     clear: str = "self.held.clear()"
     is_hashed: bool = False
     is_ordered: bool = True
+    item: str = "value"  # Of a ReplicatedSet: the item that holds the value.
+
+
+def _in_set(item, value, is_hashed=True):
+    values = f"[{value} for item in self.held]"
+    add = f"self.held.add({item})"
+    return Place("raftd.ReplicatedSet()", add, values, is_hashed=is_hashed, item=item)
 
 
 _DICT = {"add": "self.held[str(len(self.held))] = value", "values": "list(self.held.values())"}
@@ -29,12 +36,11 @@ PLACES = {
     "ReplicatedQueue": Place(
         "raftd.ReplicatedQueue()", "self.held.put(value)", clear="self.held.items.clear()"
     ),
-    "ReplicatedSet": Place("raftd.ReplicatedSet()", "self.held.add(value)", is_hashed=True),
-    "tuple in a ReplicatedSet": Place(
-        "raftd.ReplicatedSet()",
-        "self.held.add((1, value))",
-        "[value for _, value in self.held]",
-        is_hashed=True,
+    "ReplicatedSet": _in_set("value", "item"),
+    "tuple in a ReplicatedSet": _in_set("(1, value)", "item[1]"),
+    "data of hooks in a ReplicatedSet": _in_set("Box(value)", "item.inner", is_hashed=False),
+    "field without a hash in a ReplicatedSet": _in_set(
+        "Label([value])", "item.inner[0]", is_hashed=False
     ),
     "argument": Place("[]", "self.held.append(meaning(value).get('a', 0))", "[]"),
     "result": Place("None", "self.held = build(0)", "[]", "pass"),
@@ -50,12 +56,26 @@ ADDED = {
 }
 """The initial value of an attribute that a release adds together with its change."""
 
+_HOLDERS = """
+class Box:
+    def __init__(self, inner):
+        self.inner = inner
+
+raftd.storable(Box, encode=lambda box: box.inner, decode=Box)
+
+@raftd.storable
+@dataclasses.dataclass(frozen=True)
+class Label:
+    inner: list = dataclasses.field(hash=False)
+"""
+
 _ROOT = """
 @raftd.storable
 @dataclasses.dataclass
 class Outer:
     inner: list
 
+{holders}
 class Part(raftd.Replicated):
     def __init__(self):
         self.count = 0
@@ -116,7 +136,10 @@ class Root(raftd.Replicated):
 
     @raftd.replicated
     def discard(self, value):
-        return self.held.discard(value)
+        return self.held.discard({place.item})
+
+    def has(self, value):
+        return {place.item} in self.held
 
     @raftd.readonly
     def values(self):
@@ -128,6 +151,7 @@ def source(name, added="", nested=""):
     assignment = added and f"self.added = {ADDED[added]}"
     return _ROOT.format(
         place=PLACES[name],
+        holders=_HOLDERS if name.endswith("in a ReplicatedSet") else "",
         returns=name == "result",
         added=assignment,
         nested=nested and f"self.added, self.attempt = {ADDED[nested]}, 'ATTEMPT'",

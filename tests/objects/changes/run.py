@@ -26,6 +26,7 @@ def combinations():
 class Run:
     def __init__(self, case, place, seed):
         self._case, self._name, self._place = case, place, places.PLACES[place]
+        self._is_set = self._place.is_hashed or place.endswith("ReplicatedSet")
         self._chance = random.Random(f"{case.name} {place} {seed}")
         has_hash = case.is_hashable and case.change != "its kind changes"
         additions = [each for each in places.ADDED if has_hash or "set" not in each.lower()]
@@ -79,7 +80,7 @@ class Run:
         moves += [self._duplicate, self._examine, self._crash, self._save, self._lag, self._renew]
         moves += [self._batch]
         moves += [self._add_initial_item] * (self._added == "ReplicatedSet")
-        return moves + [self._discard] * (self._name == "ReplicatedSet")
+        return moves + [self._discard] * self._name.endswith("ReplicatedSet")
 
     # --- calls ----------------------------------------------------------------------------------
 
@@ -95,7 +96,10 @@ class Run:
     def _put(self, node, full=False):
         module = node.program.enter()
         value = module.build(self._next(), full)
-        if not full and hasattr(module, "spell_out") and self._chance.random() < 0.5:
+        # Compared as it is stored, a model with other `model_fields_set` is another item.
+        is_compared_as_stored = self._is_set and not self._place.is_hashed
+        is_other = is_compared_as_stored and hasattr(value, "model_fields_set")
+        if not (full or is_other) and hasattr(module, "spell_out") and self._chance.random() < 0.5:
             value = module.spell_out(self._count)
         try:
             result = self._call(node, "put", value)
@@ -126,7 +130,7 @@ class Run:
             return
         if self._name == "attribute":
             self._model.clear()
-        if not (self._place.is_hashed and meant in self._model):
+        if not (self._is_set and meant in self._model):
             self._model.append(meant)
 
     def _change(self, node):
@@ -202,7 +206,8 @@ class Run:
             node.start(Program(self._sources[release]), disk)
         except Refused as refusal:
             self.refusals += 1
-            is_advised = self._case.advice and self._case.advice in str(refusal)
+            advice = self._case.advice, self._is_set and self._case.advice_in_sets
+            is_advised = any(each and each in str(refusal) for each in advice)
             if not is_advised or release == self._releases[node]:
                 raise Wrong(f"it is refused: {refusal}") from None
             node.start(Program(self._sources[self._releases[node]]), disk)
@@ -283,8 +288,8 @@ class Run:
                 raise Wrong("a member has skipped or repeated a call of a batch")
             if hasattr(module, "is_intact") and not all(map(module.is_intact, values)):
                 raise Wrong("a stored field hides a member of its class")
-            if self._name in ("set", "key", "ReplicatedSet"):
-                self._check_set(module, node.root.held, values)
+            if self._is_set:
+                self._check_set(module, node.root.has, values)
         if CLUSTER_VERSION > 3 and any(node.records() != nodes[0].records() for node in nodes):
             raise Wrong("verify agrees on different records")
 
@@ -298,8 +303,8 @@ class Run:
             if any(meant.setdefault(key, value) != value for key, value in found.items()):
                 raise Wrong(f"verify agrees, and a member reads {found} instead of {meant}")
 
-    def _check_set(self, module, held, values):
-        if missing := [value for value in values if value not in held]:
+    def _check_set(self, module, has, values):
+        if missing := [value for value in values if not has(value)]:
             raise Wrong(f"a set lists {missing}, and does not find it")
         for number in range(max(self._count - 3, 0), self._count + 1):
             for value in (module.build(number), module.build(number, True)):
@@ -308,7 +313,7 @@ class Run:
                 # An item is another one if it has a field, unknown here, that is not the default.
                 hidden = [v for each in same for k, v in each.items() if k not in meant]
                 is_plain = all(each in (2, *self._case.defaults.values()) for each in hidden)
-                if (value in held and not same) or (same and is_plain and value not in held):
+                if (has(value) and not same) or (same and is_plain and not has(value)):
                     raise Wrong(f"a set of {values} is wrong about {value}")
 
 
