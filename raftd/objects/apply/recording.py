@@ -17,7 +17,7 @@ from raftd.objects.format.calls import Command
 from raftd.objects.format.codec import decode_given, own_schema, parse_text, text_of
 from raftd.objects.format.defaults import follow
 from raftd.objects.format.features import applying, refuse_probe, using_schemas
-from raftd.objects.format.keys import key_of_row
+from raftd.objects.format.keys import corrected_key
 from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.schemas import Part, Schema
 from raftd.objects.format.tables import STAMP, Table, sets_in
@@ -224,7 +224,7 @@ def key_commands(state: State, entry_bytes: int = COMMAND_BYTES) -> Iterator[byt
         for start in range(0, len(rows), _STEP_ITEMS):
             with using_schemas(state.schemas):
                 step = rows[start : start + _STEP_ITEMS]
-                wrong = [(path, key) for key, row in step if key_of_row(key, row) != key]
+                wrong = [(path, key) for key, row in step if corrected_key(key, row) != key]
             largest = max([largest, *map(_entry_size, wrong)])
             fitting = [pair for pair in wrong if _entry_size(pair) <= entry_bytes]
             yield from (_command(keys=chunk) for chunk in _chunks(fitting, entry_bytes))
@@ -288,13 +288,22 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
         if before is None and any(state.tables[path].rows for path in sets):
             draft.put(_UNCHECKED, b"1")
     for path, key in command.kwargs.get("keys", ()):
-        row = transaction.draft(path).get(key) if path in sets else None
-        if row is not None and (right := key_of_row(key, row)) != key:
-            transaction.draft(path).delete(key)
-            if transaction.draft(path).get(right) is None:
-                transaction.draft(path).put(right, transaction.stamp() + row[STAMP.size :])
+        if path in sets:
+            _correct(transaction, path, key)
     if command.kwargs.get("checked"):
         draft.delete(_UNCHECKED)
+
+
+def _correct(transaction: ObjectTransaction, path: str, key: str) -> None:
+    """Move an item to its key, and any other item that still has that key to its own."""
+    draft, moved = transaction.draft(path), []
+    while (row := draft.get(key)) is not None and (right := corrected_key(key, row)) != key:
+        draft.delete(key)
+        moved.append((right, row))
+        key = right
+    for right, row in moved:
+        if draft.get(right) is None:  # Otherwise the set had the item twice.
+            draft.put(right, transaction.stamp() + row[STAMP.size :])
 
 
 def stored_schemas(tables: Mapping[str, Table]) -> dict[str, Schema]:

@@ -303,18 +303,19 @@ def _is_method(form: classes.Form, name: str) -> bool:
 def _read_by_hook(form: classes.Hooks, stored: Stored) -> Any:
     # The hook may change its argument, which a member that then fails must keep as it is.
     try:
-        return form.read(_copy(stored.data), stored.notes.get(VERSION, 1))
+        return form.read(copy_of_data(stored.data), stored.notes.get(VERSION, 1))
     except KeyError:
         if type(stored.data) is dict and not stored.notes:
             with suppress(KeyError):
-                form.read(_Popped(form.name, _copy(stored.data)))
+                form.read(_Popped(form.name, copy_of_data(stored.data)))
         raise
 
 
-def _copy(data: Any) -> Any:
+def copy_of_data(data: Any) -> Any:
+    """Return the data of hooks with dicts and lists of its own, which ``decode`` may edit."""
     if type(data) is dict:
-        return {key: _copy(value) for key, value in data.items()}
-    return [_copy(item) for item in data] if type(data) is list else data
+        return {key: copy_of_data(value) for key, value in data.items()}
+    return [copy_of_data(item) for item in data] if type(data) is list else data
 
 
 class Damaged(Exception):

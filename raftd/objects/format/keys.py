@@ -4,6 +4,7 @@ The key of a declared class follows from its recorded schema, and stays the same
 changes. Until the class first changes it is also the key that release 0.3.0 gives it.
 """
 
+import json
 from collections.abc import Container
 from contextlib import suppress
 from dataclasses import replace
@@ -27,7 +28,7 @@ from raftd.objects.format.codec import (
 )
 from raftd.objects.format.features import OUTSIDE, applying, lacking, using
 from raftd.objects.format.instances import Stored
-from raftd.objects.format.notes import NAMES
+from raftd.objects.format.notes import NAMES, VERSION
 from raftd.objects.format.placeholders import Unknown
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import STAMP
@@ -66,6 +67,33 @@ def key_of_row(key: str, row: bytes) -> str:
         return key
 
 
+def corrected_key(key: str, row: bytes) -> str:
+    """Return `key_of_row`, unless hooks read the row as another item than was added."""
+    altered = []
+
+    def check(found: dict[str, Any]) -> dict[str, Any]:
+        if TAG in found and found[TAG][0] == "class":
+            name, data = found[TAG][1][:2]
+            if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
+                version = found.get(VERSION, 1)
+                altered.append(instances.tried(_is_altered, form, json.dumps(data), version))
+        return found
+
+    if (right := key_of_row(key, row)) != key:
+        with using(_READING):
+            json.loads(row[STAMP.size :], object_hook=check)
+    return key if any(altered) else right
+
+
+def _is_altered(form: classes.Hooks, text: str, version: int) -> bool:
+    """Return whether hooks would store other data than they have read, as by rounding."""
+    before = text_of(data := parse_text(text))
+    again = instances.copy_of_data(form.write(form.read(data, version), version))
+    if text_of(again) != before:
+        form.read(again, version)  # Release 0.3.0 stores it as ``decode`` has left it.
+    return text_of(again) != before
+
+
 def _key(item: Any) -> str:
     key = _encoded(_canonical(item))
     # Stored keys have escaped text, at every cluster version.
@@ -96,18 +124,24 @@ def _stable(found: Any) -> Any:
 
 
 def _without_implied(data: dict[str, Any], schema: Schema) -> dict[str, Any]:
-    kept = data.copy()
+    # An unset field counts as its row is read.
+    unset = {name: _as_stored(schema.parts[name].first) for name in schema.parts.keys() - data}
+    kept = dict(sorted((data | unset).items()))
     for field, part in schema.parts.items():
-        if not (part.is_implied and field in data):
+        if not part.is_implied:
             continue
         if (field, TAG) not in schema.cache:
-            row = encode(parse_text(part.implied or "null"), _WHERE, quiet=True, exact=True)
-            schema.cache[field, TAG] = dump(parse(without_defaults(row)), utf8=False)
-        if dump(data[field], utf8=False) == schema.cache[field, TAG]:
+            schema.cache[field, TAG] = dump(_as_stored(part.implied), utf8=False)
+        if dump(kept[field], utf8=False) == schema.cache[field, TAG]:
             del kept[field]
             if part.is_added and classes.FIELDS_SET in kept:  # As before it was recorded.
                 kept[classes.FIELDS_SET] = [k for k in kept[classes.FIELDS_SET] if k != field]
     return kept
+
+
+def _as_stored(default: str | None) -> Any:
+    row = encode(parse_text(default or "null"), _WHERE, quiet=True, exact=True)
+    return parse(without_defaults(row))
 
 
 def _canonical(item: Any) -> Any:

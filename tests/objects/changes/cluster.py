@@ -90,6 +90,16 @@ class Cluster:
             if command := make(node.machine.state, features.features_at(self.cluster_version)):
                 self.propose(node, command)
 
+    def raise_version(self, version):
+        """Raise the cluster version; all members must have applied the log."""
+        self.cluster_version = version
+        self._log.append(None)
+        self._results.append(None)
+        for node in self.nodes:
+            node.program.enter()
+            node.raise_version(version)
+        self.prepare(self.nodes[0])
+
     def record(self, node):
         """Propose what the leader does when the code of the members has changed."""
         node.program.enter()

@@ -1,0 +1,120 @@
+"""The correction of keys at cluster version 4 loses no item of a set, and hides none."""
+
+import itertools
+
+import pytest
+
+from raftd.objects.apply.recording import key_commands
+from tests.objects.changes.cluster import Cluster, Program
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+SOURCE = """
+import pydantic, raftd
+from dataclasses import dataclass, field
+
+class Box:
+    def __init__(self, part):
+        self.part = part
+
+raftd.storable(Box, encode=lambda box: box.part, decode=Box)
+
+@raftd.storable
+@dataclass(frozen=True)
+class Note:
+    part: object = field(hash=False)
+
+%s
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        self.tags = raftd.ReplicatedSet()
+
+    @raftd.replicated
+    def add(self, item):
+        return self.tags.add(eval(item))
+"""
+PLACES = ["%s", "Box(%s)", "Note([%s])", "Note(dict(é=%s))", "(1, frozenset([Box(%s)]))"]
+
+DATACLASS = "@raftd.storable\n@dataclass(frozen=True)\nclass Tag:\n    "
+HOOKS = "class Tag(Box): pass\nraftd.storable(Tag, encode=lambda tag: %s, decode=lambda data: %s)"
+WITH_FIELDS = {
+    "dataclass": DATACLASS + "part: float = 0.57",
+    "unset field": DATACLASS + "part: float\n    a: int = field(init=False)",
+    "unset private": "@raftd.storable\nclass Tag(pydantic.BaseModel, frozen=True):"
+    "\n    part: float\n    _a: int",
+}
+EDITING = {
+    "drops a key": HOOKS % ("dict(v=1, n=tag.part)", "Tag(data.pop('v', 1) * data['n'])"),
+    "adds a key": HOOKS % ("dict(n=tag.part)", "Tag(data.setdefault('v', 1) * data['n'])"),
+    "sorts": HOOKS % ("[tag.part, 0]", "Tag(data.sort() or data[1])"),
+}
+ROUNDING = {
+    "in encode": HOOKS % ("int(tag.part * 100)", "Tag(data / 100)"),
+    "in decode": HOOKS % ("tag.part", "Tag(round(data, 1))"),
+}
+KINDS = WITH_FIELDS | EDITING | ROUNDING
+
+
+def _restart(node, source):
+    node.start(Program(source), node.checkpoint())
+
+
+def _correct(cluster, entry_bytes=10_000):
+    cluster.raise_version(4)
+    node = cluster.nodes[0]
+    node.program.enter()
+    for command in filter(None, key_commands(node.machine.state, entry_bytes)):
+        cluster.propose(node, command)
+        node.program.enter()
+
+
+def _assert_has(cluster, items):
+    node = cluster.nodes[0]
+    assert len(node.root.tags) == len(items)
+    assert all(eval(item, vars(node.program.enter())) in node.root.tags for item in items)
+    assert not any(cluster.call(node, "add", item) for item in items)
+
+
+def _filled(kind, place):
+    cluster = Cluster(SOURCE % KINDS[kind], 3)
+    items = [place % f"Tag(part={part})" for part in (0.57, 0.58)]
+    assert all(cluster.call(cluster.nodes[0], "add", item) for item in items)
+    return cluster, items
+
+
+@pytest.mark.sample(10)
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("entry_bytes", [400, 10_000])
+@pytest.mark.parametrize("pairs", list(itertools.permutations(["1, 1", "1, 2", "2, 1", "2, 2"])))
+def test_an_item_takes_the_outdated_key_of_another(place, entry_bytes, pairs):
+    first, second = (SOURCE % f"{DATACLASS}a: int = {n}\n    b: int = {n}" for n in (1, 2))
+    cluster, items = Cluster(first, 3), [place % f"Tag({pair})" for pair in pairs]
+    assert all(cluster.call(cluster.nodes[0], "add", item) for item in items)
+    for node in cluster.nodes:
+        _restart(node, second)
+    assert cluster.call(cluster.nodes[0], "add", place % "Tag(1, 1)")  # A duplicate.
+    _correct(cluster, entry_bytes)
+    _assert_has(cluster, items)
+
+
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_items_of_an_unchanged_program_are_found_afterwards(kind, place):
+    cluster, items = _filled(kind, place)
+    _correct(cluster)
+    _assert_has(cluster, items)
+
+
+@pytest.mark.sample(10)
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("kind", [*WITH_FIELDS, *ROUNDING])
+def test_a_member_without_the_inner_class_has_the_same_keys(kind, place):
+    cluster, items = _filled(kind, place)
+    first, _, last = cluster.nodes
+    _restart(last, SOURCE % "")
+    _correct(cluster)
+    last.program.enter()
+    assert [item in last.root.tags for item in last.root.tags] == [True] * len(items)
+    assert last.is_up
+    assert last.digest == first.digest
