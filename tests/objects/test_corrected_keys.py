@@ -118,3 +118,12 @@ def test_a_member_without_the_inner_class_has_the_same_keys(kind, place):
     assert [item in last.root.tags for item in last.root.tags] == [True] * len(items)
     assert last.is_up
     assert last.digest == first.digest
+
+
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("kind", EDITING)
+def test_reads_and_initial_items_have_the_keys_of_calls_before(kind, place):
+    items = [place % "Tag(1)", place % "Tag(2)"]
+    cluster = Cluster((SOURCE % KINDS[kind]).replace("Set()", f"Set([{items[0]}])"), 3)
+    assert cluster.call(cluster.nodes[0], "add", items[1])
+    _assert_has(cluster, items)

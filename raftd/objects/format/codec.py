@@ -489,7 +489,8 @@ class _Encoder:
         conversions, converted = self._conversions, self.convert(data)
         if isinstance(form, classes.Hooks) and self._tries:
             features = applying.features
-            if features.in_entry and not features.records_schemas:
+            if not features.keeps_hook_data and VERSION not in notes:
+                data = instances.copy_of_data(data) if features.records_schemas else data
                 converted = self._as_released(form, data, converted)
             elif conversions == self._conversions:  # Otherwise `_check_readable` follows.
                 version = notes.get(VERSION, 1)

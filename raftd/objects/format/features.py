@@ -32,6 +32,7 @@ class Features:
     portable_digest: bool  # The digest leaves out what depends on the versions of Python and code.
     counts_frames: bool  # The limit of the stack is the same on every version of Python.
     records_schemas: bool  # See `raftd.objects.format.schemas`.
+    keeps_hook_data: bool  # The changes that ``decode`` makes in its argument are not stored.
     follows_references: bool  # What leads back to the program's object acts within the call.
     ignores_caches: bool  # No row depends on the cached properties that reads have filled.
     reads_lazily: bool  # The keys and values of a large dict are read when they are used.
@@ -46,6 +47,7 @@ _TYPES: Final = replace(
     _ALL,
     counts_frames=False,
     records_schemas=False,
+    keeps_hook_data=False,
     follows_references=False,
     ignores_caches=False,
     reads_lazily=False,

@@ -21,6 +21,7 @@ from raftd.objects.format.codec import (
     dump,
     encode,
     hashable,
+    is_scalar,
     parse,
     parse_text,
     text_of,
@@ -38,14 +39,17 @@ _WHERE: Final = "an item of a ReplicatedSet"
 _TAGGED: Final = b'"$raftd":["class",['
 _READING: Final = replace(OUTSIDE, utf8_text=True, in_entry=True)
 """A reader looks for the key that an entry has made."""
+_UNRECORDED: Final = replace(_READING, keeps_hook_data=False)
+"""Until schemas are recorded, that is the key of release 0.3.0."""
 
 
 def key_of(item: Any) -> str:
     """Return the key of an item; TypeError if it has no hash, or cannot be stored."""
-    if type(item) is not str and not applying.features.in_entry:
-        with using(_READING):
-            return _key(item)
-    return _key(item)
+    features = applying.features
+    if is_scalar(item) or not features.records_schemas or (features.in_entry and applying.schemas):
+        return _key(item)
+    with using(_READING if applying.schemas else _UNRECORDED):
+        return _key(item)
 
 
 def key_in(keys: Container[str], item: Any) -> str:
