@@ -40,7 +40,7 @@ PLACES = {
     "tuple in a ReplicatedSet": _in_set("(1, value)", "item[1]"),
     "data of hooks in a ReplicatedSet": _in_set("Box(value)", "item.inner", is_hashed=False),
     "field without a hash in a ReplicatedSet": _in_set(
-        "Label([value])", "item.inner[0]", is_hashed=False
+        "Label(dict(a=value))", "item.inner['a']", is_hashed=False
     ),
     "argument": Place("[]", "self.held.append(meaning(value).get('a', 0))", "[]"),
     "result": Place("None", "self.held = build(0)", "[]", "pass"),
@@ -66,7 +66,7 @@ raftd.storable(Box, encode=lambda box: box.inner, decode=Box)
 @raftd.storable
 @dataclasses.dataclass(frozen=True)
 class Label:
-    inner: list = dataclasses.field(hash=False)
+    inner: dict = dataclasses.field(hash=False)
 """
 
 _ROOT = """
