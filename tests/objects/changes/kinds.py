@@ -212,7 +212,7 @@ def _record_cases(kind):
         )
         added = [_A, _B, _COUNTS]
         yield case("a factory is added", first, added, is_hashable=False, defaults={"c": {}})
-        yield case("a factory changes", [_A, _PAIR], [_A, replace(_PAIR, factory="lambda: (3,)")])
+        yield case("a factory changes", [_A, _PAIR], [_A, replace(_PAIR, factory="lambda: (0,)")])
 
 
 # --- enums --------------------------------------------------------------------------------------
