@@ -590,6 +590,8 @@ def test_a_command_that_no_hook_can_read_is_not_proposed():
         {"schemas": {"A": '["dataclass",1,{"x":{"first":"{"}}]'}},
         {"keys": [1]},
         {"keys": [[[], []]]},
+        {"keys": [["items", [["1", 2], ["00"]]]]},
+        {"keys": [["items", [["1"], ["00"]]]]},
     ],
 )
 def test_malformed_schemas_stop_no_member(member, keywords):

@@ -41,6 +41,10 @@ HOOKS = "class Tag(Box): pass\nraftd.storable(Tag, encode=lambda tag: %s, decode
 WITH_FIELDS = {
     "dataclass": DATACLASS + "part: float = 0.57",
     "unset field": DATACLASS + "part: float\n    a: int = field(init=False)",
+    "property": "@raftd.storable\n@dataclass(unsafe_hash=True)\nclass Tag:"
+    "\n    part: float = property(lambda tag: tag._n, lambda tag, n: setattr(tag, '_n', n))",
+    "own hash": "@raftd.storable\n@dataclass(eq=False)\nclass Tag:\n    part: float"
+    "\n    def __post_init__(self): self.n = 1\n    def __hash__(self): return 1",
     "unset private": "@raftd.storable\nclass Tag(pydantic.BaseModel, frozen=True):"
     "\n    part: float\n    _a: int",
 }
@@ -60,13 +64,26 @@ def _restart(node, source):
     node.start(Program(source), node.checkpoint())
 
 
-def _correct(cluster, entry_bytes=10_000):
-    cluster.raise_version(4)
-    node = cluster.nodes[0]
+def _deploy(cluster, source):
+    for node in cluster.nodes:
+        _restart(node, source)
+        cluster.prepare(node)
+
+
+def _commands(node, entry_bytes=10_000):
     node.program.enter()
-    for command in filter(None, key_commands(node.machine.state, entry_bytes)):
+    return list(filter(None, key_commands(node.machine.state, entry_bytes)))
+
+
+def _propose(cluster, node, entry_bytes=10_000):
+    for command in _commands(node, entry_bytes):
         cluster.propose(node, command)
-        node.program.enter()
+    node.program.enter()
+
+
+def _correct(cluster):
+    cluster.raise_version(4)
+    _propose(cluster, cluster.nodes[0])
 
 
 def _assert_has(cluster, items):
@@ -85,7 +102,7 @@ def _filled(kind, place):
 
 @pytest.mark.sample(10)
 @pytest.mark.parametrize("place", PLACES)
-@pytest.mark.parametrize("entry_bytes", [400, 10_000])
+@pytest.mark.parametrize("entry_bytes", [800, 10_000])
 @pytest.mark.parametrize("pairs", list(itertools.permutations(["1, 1", "1, 2", "2, 1", "2, 2"])))
 def test_an_item_takes_the_outdated_key_of_another(place, entry_bytes, pairs):
     first, second = (SOURCE % f"{DATACLASS}a: int = {n}\n    b: int = {n}" for n in (1, 2))
@@ -94,7 +111,11 @@ def test_an_item_takes_the_outdated_key_of_another(place, entry_bytes, pairs):
     for node in cluster.nodes:
         _restart(node, second)
     assert cluster.call(cluster.nodes[0], "add", place % "Tag(1, 1)")  # A duplicate.
-    _correct(cluster, entry_bytes)
+    cluster.raise_version(4)
+    late = _commands(cluster.nodes[1], entry_bytes)
+    _propose(cluster, cluster.nodes[0], entry_bytes)
+    for command in late:
+        cluster.propose(cluster.nodes[1], command)
     _assert_has(cluster, items)
 
 
@@ -108,7 +129,7 @@ def test_the_items_of_an_unchanged_program_are_found_afterwards(kind, place):
 
 @pytest.mark.sample(10)
 @pytest.mark.parametrize("place", PLACES)
-@pytest.mark.parametrize("kind", [*WITH_FIELDS, *ROUNDING])
+@pytest.mark.parametrize("kind", ["dataclass", "unset field", "unset private", *ROUNDING])
 def test_a_member_without_the_inner_class_has_the_same_keys(kind, place):
     cluster, items = _filled(kind, place)
     first, _, last = cluster.nodes
@@ -127,3 +148,65 @@ def test_reads_and_initial_items_have_the_keys_of_calls_before(kind, place):
     cluster = Cluster((SOURCE % KINDS[kind]).replace("Set()", f"Set([{items[0]}])"), 3)
     assert cluster.call(cluster.nodes[0], "add", items[1])
     _assert_has(cluster, items)
+
+
+@pytest.mark.sample(20)
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("lacking", [[0], [2], [0, 1, 2]])
+@pytest.mark.parametrize(
+    ("kind", "instead"),
+    [(kind, "") for kind in KINDS]
+    + [(kind, HOOKS % ("1 / 0", "Tag(data)")) for kind in EDITING]
+    + [(kind, HOOKS % ("tag.part", "1 / 0")) for kind in EDITING],
+)
+def test_members_that_cannot_read_an_item_leave_its_key_to_others(kind, instead, lacking, place):
+    cluster, items = _filled(kind, place)
+    for at in lacking:
+        _restart(cluster.nodes[at], SOURCE % instead)
+    _correct(cluster)
+    assert len(cluster.running()) == len(cluster.nodes)
+    for at in lacking:
+        _restart(cluster.nodes[at], SOURCE % KINDS[kind])
+    cluster.prepare(cluster.nodes[0])
+    _propose(cluster, cluster.nodes[0])
+    _assert_has(cluster, items)
+    assert not _commands(cluster.nodes[0])
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_the_items_of_a_class_that_is_declared_after_the_start_are_found(place):
+    cluster, items = _filled("dataclass", place)
+    for node in cluster.nodes:
+        _restart(node, SOURCE % "")
+    _correct(cluster)
+    for node in cluster.nodes:
+        exec(KINDS["dataclass"], vars(node.program.enter()))
+    cluster.nodes[0].program.enter()
+    _assert_has(cluster, items)
+
+
+@pytest.mark.parametrize("kind", ROUNDING)
+def test_an_item_that_keeps_an_outdated_key_displaces_no_other(kind):
+    host = DATACLASS.replace("Tag", "Host") + "cost: object = field(compare=False)\n    port: int"
+    first, second = (SOURCE % f"{KINDS[kind]}\n{host} = {port}" for port in (80, 443))
+    cluster = Cluster(first, 3)
+    for item in ("Host(Tag(0.58), 80)", "Host(None, 443)"):
+        assert cluster.call(cluster.nodes[0], "add", item)
+    for node in cluster.nodes:
+        _restart(node, second)
+    _correct(cluster)
+    assert {item.port for item in cluster.nodes[0].root.tags} == {80, 443}
+
+
+@pytest.mark.parametrize("kind", WITH_FIELDS)
+def test_a_new_class_changes_no_key_of_items_that_carry_a_removed_one(kind):
+    host = DATACLASS.replace("Tag", "Host") + "port: int = 80\n"
+    cluster = Cluster(SOURCE % host)
+    _deploy(cluster, SOURCE % f"{host}    tag: object = None\n{KINDS[kind]}")
+    node = cluster.nodes[0]
+    assert all(cluster.call(node, "add", f"Host(tag=Tag(part={part}))") for part in (1, 2))
+    keys = list(node.root.tags.items)
+    _deploy(cluster, SOURCE % host)
+    _deploy(cluster, SOURCE % (host + host.replace("Host", "Site")))
+    _propose(cluster, node)
+    assert list(node.root.tags.items) == keys

@@ -1,7 +1,8 @@
 """Records the schemas of a member's classes in the log, and checks a member against them.
 
 The command ``@schemas`` has the next schema of some classes, or items of sets whose keys are not
-those of their schema: release 0.3.0 made keys from the class as it was at the time.
+those of their schema: release 0.3.0 made keys from the class as it was at the time. The command has
+the new keys, since a member may lack the code to make them.
 """
 
 import json
@@ -10,6 +11,7 @@ import threading
 from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
+from itertools import pairwise
 from typing import Any, Final
 
 from raftd.objects.format import classes, log, schemas
@@ -51,7 +53,9 @@ WITHHELD: Final = schemas.FEATURE_PREFIX + "withheld"
 _RAISE_LIMIT: Final = "raise max_entry_bytes, and max_pending_bytes if it is lower, on every member"
 
 Features = frozenset[str]
-_Pair = tuple[str, str]  # A class and its schema, or a set and a key.
+_Pair = tuple[str, Any]  # A class and its schema, or a set and a `_Chain`.
+_Chain = tuple[list[str], list[str]]
+"""Keys, and the stamps of the items that move from each of them to the next."""
 
 
 def own_schemas(state: State, only: Container[str] | None = None) -> dict[str, Schema]:
@@ -218,21 +222,36 @@ def key_commands(state: State, entry_bytes: int = COMMAND_BYTES) -> Iterator[byt
     """Yield the commands that correct the keys of sets, and None after each short step."""
     if _UNCHECKED not in state.tables.get(SCHEMAS, Table()).rows:
         return
-    largest = 0
+    largest, is_complete = 0, True
     for path in _stored_sets(state):
-        rows = list(state.tables[path].rows.items()) if path in state.tables else []
-        for start in range(0, len(rows), _STEP_ITEMS):
+        keys = list(state.tables.get(path, Table()).rows)
+        for start in range(0, len(keys), _STEP_ITEMS):
+            rows, wrong = state.tables.get(path, Table()).rows, list[_Pair]()
             with using_schemas(state.schemas):
-                step = rows[start : start + _STEP_ITEMS]
-                wrong = [(path, key) for key, row in step if corrected_key(key, row) != key]
+                for key in keys[start : start + _STEP_ITEMS]:
+                    try:
+                        if chain := _chain(rows, key):
+                            wrong.append((path, chain))
+                    except Exception:  # It is left to another member, or to a later start.
+                        is_complete = False
             largest = max([largest, *map(_entry_size, wrong)])
             fitting = [pair for pair in wrong if _entry_size(pair) <= entry_bytes]
             yield from (_command(keys=chunk) for chunk in _chunks(fitting, entry_bytes))
             yield None
     if largest > entry_bytes:
         _warn_of_entry("an outdated key of a set", largest, "lookups miss its item")
-    else:
+    elif is_complete:
         yield _command(checked=True)
+
+
+def _chain(rows: Mapping[str, bytes], key: str) -> _Chain | None:
+    """Return the moves of an item and of those in its way; None if it stays."""
+    stamps: dict[str, str] = {}
+    while key in rows and key not in stamps and (right := corrected_key(key, rows[key])) != key:
+        if right is None:
+            return None
+        stamps[key], key = rows[key][: STAMP.size].hex(), right
+    return ([*stamps, key], [*stamps.values()]) if stamps else None
 
 
 def _stored_sets(state: State) -> list[str]:
@@ -287,20 +306,23 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
         draft.put(name, schema.text().encode())
         if before is None and any(state.tables[path].rows for path in sets):
             draft.put(_UNCHECKED, b"1")
-    for path, key in command.kwargs.get("keys", ()):
+    for path, (keys, stamps) in command.kwargs.get("keys", ()):
         if path in sets:
-            _correct(transaction, path, key)
+            _move(transaction, path, keys, stamps)
     if command.kwargs.get("checked"):
         draft.delete(_UNCHECKED)
 
 
-def _correct(transaction: ObjectTransaction, path: str, key: str) -> None:
-    """Move an item to its key, and any other item that still has that key to its own."""
+def _move(transaction: ObjectTransaction, path: str, keys: list[str], stamps: list[str]) -> None:
+    """Apply a `_Chain`; ValueError or TypeError if it is malformed."""
+    if not all(map(str.isascii, keys)):
+        raise ValueError(keys)
     draft, moved = transaction.draft(path), []
-    while (row := draft.get(key)) is not None and (right := corrected_key(key, row)) != key:
-        draft.delete(key)
-        moved.append((right, row))
-        key = right
+    for (key, right), stamp in zip(pairwise(keys), stamps, strict=True):
+        # A call, or the command of another member, may have put another item there since.
+        if (row := draft.get(key)) is not None and row[: STAMP.size].hex() == stamp:
+            draft.delete(key)
+            moved.append((right, row))
     for right, row in moved:
         if draft.get(right) is None:  # Otherwise the set had the item twice.
             draft.put(right, transaction.stamp() + row[STAMP.size :])

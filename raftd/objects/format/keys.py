@@ -71,22 +71,33 @@ def key_of_row(key: str, row: bytes) -> str:
         return key
 
 
-def corrected_key(key: str, row: bytes) -> str:
-    """Return `key_of_row`, unless hooks read the row as another item than was added."""
+def corrected_key(key: str, row: bytes) -> str | None:
+    """Return the same; None if it is another key, and hooks do not reproduce the added item.
+
+    Raises:
+        Exception: This member lacks a class of the item, or its code fails on it.
+    """
+    if _TAGGED not in row:
+        return key
+    item = hashable(decode(row[STAMP.size :]))
+    if placeholders.find(item) is not None:
+        raise LookupError(key)
     altered = []
 
     def check(found: dict[str, Any]) -> dict[str, Any]:
         if TAG in found and found[TAG][0] == "class":
             name, data = found[TAG][1][:2]
-            if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
+            if (form := classes.BY_NAME.get(name)) is None and name in applying.schemas:
+                raise LookupError(name)  # It is in a carried field.
+            if isinstance(form, classes.Hooks):
                 version = found.get(VERSION, 1)
                 altered.append(instances.tried(_is_altered, form, json.dumps(data), version))
         return found
 
-    if (right := key_of_row(key, row)) != key:
+    if (right := key_of(item)) != key:
         with using(_READING):
             json.loads(row[STAMP.size :], object_hook=check)
-    return key if any(altered) else right
+    return None if any(altered) else right
 
 
 def _is_altered(form: classes.Hooks, text: str, version: int) -> bool:
