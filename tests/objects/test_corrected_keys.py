@@ -33,6 +33,10 @@ class Root(raftd.Replicated):
     @raftd.replicated
     def add(self, item):
         return self.tags.add(eval(item))
+
+    @raftd.replicated
+    def swap(self):
+        self.tags, self.spare = getattr(self, "spare", raftd.ReplicatedSet()), self.tags
 """
 PLACES = ["%s", "Box(%s)", "Note([%s])", "Note(dict(é=%s))", "(1, frozenset([Box(%s)]))"]
 
@@ -145,7 +149,7 @@ def test_a_member_without_the_inner_class_has_the_same_keys(kind, place):
 @pytest.mark.parametrize("kind", EDITING)
 def test_reads_and_initial_items_have_the_keys_of_calls_before(kind, place):
     items = [place % "Tag(1)", place % "Tag(2)"]
-    cluster = Cluster((SOURCE % KINDS[kind]).replace("Set()", f"Set([{items[0]}])"), 3)
+    cluster = Cluster((SOURCE % KINDS[kind]).replace("Set()", f"Set([{items[0]}])", 1), 3)
     assert cluster.call(cluster.nodes[0], "add", items[1])
     _assert_has(cluster, items)
 
@@ -210,3 +214,36 @@ def test_a_new_class_changes_no_key_of_items_that_carry_a_removed_one(kind):
     _deploy(cluster, SOURCE % (host + host.replace("Host", "Site")))
     _propose(cluster, node)
     assert list(node.root.tags.items) == keys
+
+
+@pytest.mark.sample(20)
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize(
+    ("kind", "lacking"),
+    [*itertools.product(KINDS, [[], [0, 1, 2]]), *itertools.product(WITH_FIELDS, [[2]])],
+)
+def test_a_set_that_a_method_moves_keeps_its_items(kind, lacking, place):
+    cluster, items = _filled(kind, place)
+    _correct(cluster)
+    for at in lacking:
+        _restart(cluster.nodes[at], SOURCE % "")
+    for _ in range(2):
+        cluster.call(cluster.nodes[0], "swap")
+    _deploy(cluster, SOURCE % KINDS[kind])
+    _assert_has(cluster, items)
+
+
+@pytest.mark.parametrize("step", range(3))
+def test_a_set_that_moves_during_the_correction_is_corrected(step):
+    cluster, items = _filled("drops a key", "%s")
+    node = cluster.nodes[0]
+    cluster.call(node, "swap")
+    cluster.raise_version(4)
+    for at, command in enumerate(key_commands(node.machine.state)):
+        if at == step:
+            cluster.call(node, "swap")
+        if command:
+            cluster.propose(node, command)
+        node.program.enter()
+    _assert_has(cluster, items)
+    assert not _commands(node)

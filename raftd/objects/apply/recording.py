@@ -40,6 +40,9 @@ OBJECT_PREFIX: Final = "@"
 _MANGLED: Final = re.compile(r"_[^_].*?__.+(?<!__)")
 _CODEC: Final = text_of, parse_text
 _STEP_ITEMS: Final = 200
+_PASSES: Final = 3
+"""A set that a call moves during the correction has a new table, which the next pass finds."""
+
 _SLOW_FACTORY_SECONDS: Final = 5.0
 COMMAND_BYTES: Final = 1024 * 1024
 """Schemas or keys beyond this go into further commands, even if an entry could hold them."""
@@ -223,8 +226,10 @@ def key_commands(state: State, entry_bytes: int = COMMAND_BYTES) -> Iterator[byt
     if _UNCHECKED not in state.tables.get(SCHEMAS, Table()).rows:
         return
     largest, is_complete = 0, True
-    for path in _stored_sets(state):
-        keys = list(state.tables.get(path, Table()).rows)
+    seen: set[Table] = set()
+    for path in (each for _ in range(_PASSES) for each in _unseen_sets(state, seen)):
+        if keys := list(state.tables.get(path, Table()).rows):
+            seen.add(state.tables[path])
         for start in range(0, len(keys), _STEP_ITEMS):
             rows, wrong = state.tables.get(path, Table()).rows, list[_Pair]()
             with using_schemas(state.schemas):
@@ -240,8 +245,13 @@ def key_commands(state: State, entry_bytes: int = COMMAND_BYTES) -> Iterator[byt
             yield None
     if largest > entry_bytes:
         _warn_of_entry("an outdated key of a set", largest, "lookups miss its item")
-    elif is_complete:
+    elif is_complete and not _unseen_sets(state, seen):
         yield _command(checked=True)
+
+
+def _unseen_sets(state: State, seen: Container[Table]) -> list[str]:
+    tables = {path: state.tables[path] for path in _stored_sets(state)}
+    return [path for path, table in tables.items() if table.rows and table not in seen]
 
 
 def _chain(rows: Mapping[str, bytes], key: str) -> _Chain | None:

@@ -25,6 +25,7 @@ from raftd.objects.state.caches import is_early, left_by_reads
 from raftd.objects.state.private import Fingerprint, belongs_to_process
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
+from raftd.objects.state.views import RowView
 
 OBJECT_DEPTH_MAX: Final = 32
 """Levels of replicated objects in the attributes of others."""
@@ -39,6 +40,7 @@ class _Attribute(NamedTuple):
     name: str
     row: bytes
     items: Any = None  # The new contents of a collection.
+    is_moved: bool = False  # They are those of a table.
 
     @classmethod
     def of(cls, initial: shapes.Initial) -> "_Attribute":
@@ -192,7 +194,8 @@ class _Collector:
             return
         declared = layout(type(instance)).item_tables.get(name)
         if declared is not None and declared.accepts(value):
-            self.found.append(_Attribute(path, name, declared.marker, value.copy()))
+            is_moved = isinstance(value, RowView)
+            self.found.append(_Attribute(path, name, declared.marker, value.copy(), is_moved))
             return
         if self._state.unstored and self._transaction.is_provisional(at):
             scope = instance._raftd

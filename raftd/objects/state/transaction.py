@@ -222,8 +222,14 @@ class ObjectTransaction:
 
     # --- writing ------------------------------------------------------------------------------
 
-    def write(self, parent: str, name: str, row: bytes, items: Any = None) -> None:
-        """Set an attribute. If it was an object or a collection, its contents are removed."""
+    def write(
+        self, parent: str, name: str, row: bytes, items: Any = None, is_moved: bool = False
+    ) -> None:
+        """Set an attribute. If it was an object or a collection, its contents are removed.
+
+        Args:
+            is_moved: The items keep their keys, which this member may be unable to make again.
+        """
         path, before = join(parent, name), self.draft(parent).get(name)
         if before is not None and before.startswith(b"@"):
             for table in [*self.state.tables, *self.drafts]:
@@ -235,7 +241,8 @@ class ObjectTransaction:
         self.written.append((parent, name))
         if row in VIEWS:
             view = self._view(path, row)
-            if row == DICT and applying.schemas and name == "items" and self._is_set(parent):
+            is_set = row == DICT and name == "items" and self._is_set(parent)
+            if is_set and applying.schemas and not is_moved:
                 # They may be from ``__init__``, which has made their keys without a schema.
                 view.update({key_of(hashable(item)): item for item in items.values()})
             elif row == DICT:
