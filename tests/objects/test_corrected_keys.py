@@ -247,3 +247,27 @@ def test_a_set_that_moves_during_the_correction_is_corrected(step):
         node.program.enter()
     _assert_has(cluster, items)
     assert not _commands(node)
+
+
+@pytest.mark.sample(10)
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("at", [0, 2])
+@pytest.mark.parametrize(
+    "other",
+    ["self._more = Set(ITEMS[::-1])", "self._also = Set([1]); self._more = Set(ITEMS)"],
+)
+def test_initial_items_that_each_member_has_stored_itself_move_on_all(other, at, place):
+    def release(default, line):
+        items = f"Set, ITEMS = raftd.ReplicatedSet, [{place % 'Tag(n, 1)'} for n in range(3)]"
+        source = SOURCE % f"{DATACLASS}a: int\n    b: int = {default}\n{items}"
+        return source.replace("Set()", f"Set(); {line}", 1)
+
+    cluster, usual = Cluster(release(1, ""), 3), "self._more = Set(ITEMS)"
+    for node in cluster.nodes:
+        _restart(node, release(1, other if node is cluster.nodes[at] else usual))
+    assert cluster.call(cluster.nodes[0], "_more.add", 0)
+    for node in cluster.nodes:
+        _restart(node, release(2, usual))
+    _correct(cluster)
+    for node in cluster.nodes:
+        assert all(item in node.root._more for item in node.program.enter().ITEMS)

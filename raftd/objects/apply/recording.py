@@ -57,8 +57,10 @@ _RAISE_LIMIT: Final = "raise max_entry_bytes, and max_pending_bytes if it is low
 
 Features = frozenset[str]
 _Pair = tuple[str, Any]  # A class and its schema, or a set and a `_Chain`.
-_Chain = tuple[list[str], list[str]]
-"""Keys, and the stamps of the items that move from each of them to the next."""
+_Chain = tuple[list[str], list[int]]
+"""Keys, and the revisions of the items that move from each of them to the next.
+
+The rest of a stamp may differ between members, if a call has stored their own initial items."""
 
 
 def own_schemas(state: State, only: Container[str] | None = None) -> dict[str, Schema]:
@@ -256,12 +258,12 @@ def _unseen_sets(state: State, seen: Container[Table]) -> list[str]:
 
 def _chain(rows: Mapping[str, bytes], key: str) -> _Chain | None:
     """Return the moves of an item and of those in its way; None if it stays."""
-    stamps: dict[str, str] = {}
-    while key in rows and key not in stamps and (right := corrected_key(key, rows[key])) != key:
+    revisions: dict[str, int] = {}
+    while key in rows and key not in revisions and (right := corrected_key(key, rows[key])) != key:
         if right is None:
             return None
-        stamps[key], key = rows[key][: STAMP.size].hex(), right
-    return ([*stamps, key], [*stamps.values()]) if stamps else None
+        revisions[key], key = STAMP.unpack_from(rows[key])[0], right
+    return ([*revisions, key], [*revisions.values()]) if revisions else None
 
 
 def _stored_sets(state: State) -> list[str]:
@@ -316,21 +318,21 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
         draft.put(name, schema.text().encode())
         if before is None and any(state.tables[path].rows for path in sets):
             draft.put(_UNCHECKED, b"1")
-    for path, (keys, stamps) in command.kwargs.get("keys", ()):
+    for path, (keys, revisions) in command.kwargs.get("keys", ()):
         if path in sets:
-            _move(transaction, path, keys, stamps)
+            _move(transaction, path, keys, revisions)
     if command.kwargs.get("checked"):
         draft.delete(_UNCHECKED)
 
 
-def _move(transaction: ObjectTransaction, path: str, keys: list[str], stamps: list[str]) -> None:
+def _move(transaction: ObjectTransaction, path: str, keys: list[str], revisions: list[int]) -> None:
     """Apply a `_Chain`; ValueError or TypeError if it is malformed."""
     if not all(map(str.isascii, keys)):
         raise ValueError(keys)
     draft, moved = transaction.draft(path), []
-    for (key, right), stamp in zip(pairwise(keys), stamps, strict=True):
+    for (key, right), revision in zip(pairwise(keys), revisions, strict=True):
         # A call, or the command of another member, may have put another item there since.
-        if (row := draft.get(key)) is not None and row[: STAMP.size].hex() == stamp:
+        if (row := draft.get(key)) is not None and STAMP.unpack_from(row)[0] == revision:
             draft.delete(key)
             moved.append((right, row))
     for right, row in moved:
