@@ -234,13 +234,17 @@ def test_a_set_that_a_method_moves_keeps_its_items(kind, lacking, place):
 
 
 @pytest.mark.parametrize("step", range(3))
-def test_a_set_that_moves_during_the_correction_is_corrected(step):
+@pytest.mark.parametrize("removal", [("tags.discard", 0), ("tags.clear",)])
+@pytest.mark.parametrize("others", [[], [0]])
+def test_a_set_that_moves_during_the_correction_is_corrected(others, removal, step):
     cluster, items = _filled("drops a key", "%s")
     node = cluster.nodes[0]
     cluster.call(node, "swap")
+    cluster.call(node, "tags.update", others)
     cluster.raise_version(4)
     for at, command in enumerate(key_commands(node.machine.state)):
         if at == step:
+            cluster.call(node, *removal)
             cluster.call(node, "swap")
         if command:
             cluster.propose(node, command)

@@ -242,6 +242,8 @@ class ObjectTransaction:
         if row in VIEWS:
             view = self._view(path, row)
             is_set = row == DICT and name == "items" and self._is_set(parent)
+            if is_set and is_moved:
+                view.draft.base = Table()  # The keys of an emptied one may count as corrected.
             if is_set and applying.schemas and not is_moved:
                 # They may be from ``__init__``, which has made their keys without a schema.
                 view.update({key_of(hashable(item)): item for item in items.values()})
