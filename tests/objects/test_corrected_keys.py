@@ -1,9 +1,12 @@
 """The correction of keys at cluster version 4 loses no item of a set, and hides none."""
 
 import itertools
+import random
+from unittest.mock import Mock
 
 import pytest
 
+from raftd.objects.apply import recording
 from raftd.objects.apply.recording import key_commands
 from tests.objects.changes.cluster import Cluster, Program
 
@@ -275,3 +278,30 @@ def test_initial_items_that_each_member_has_stored_itself_move_on_all(other, at,
     _correct(cluster)
     for node in cluster.nodes:
         assert all(item in node.root._more for item in node.program.enter().ITEMS)
+
+
+@pytest.mark.sample(20)
+@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("entry_bytes", [100, 200, 10_000])
+@pytest.mark.parametrize("value", ["n + 1", "n - 1", "(n + 1) % 40", "39 - n", "n * 7 % 41"])
+def test_a_renumbered_enum_costs_one_key_for_each_item(value, entry_bytes, seed, monkeypatch):
+    members = "{f'T{n}': %s for n in range(40)}"
+    source = f"import enum\nTag = raftd.storable(enum.IntEnum('Tag', {members}))"
+    cluster, items = Cluster(SOURCE % (source % "n"), 3), [f"Tag.T{n}" for n in range(40)]
+    if seed:
+        random.Random(seed).shuffle(items)
+    assert all(cluster.call(cluster.nodes[0], "add", item) for item in items)
+    for node in cluster.nodes:
+        _restart(node, SOURCE % (source % value))
+    cluster.raise_version(4)
+    monkeypatch.setattr(recording, "_STEP_ITEMS", 7)
+    monkeypatch.setattr(recording, "corrected_key", made := Mock(wraps=recording.corrected_key))
+    late = _commands(cluster.nodes[0], entry_bytes)
+    assert made.call_count == len(items)
+    # Two members take turns, and one of them has made its commands from the former rows.
+    node.program.enter()
+    for pair in itertools.zip_longest(key_commands(node.machine.state), late):
+        for command in filter(None, pair[:: 1 if seed % 2 else -1]):
+            cluster.propose(node, command)
+        node.program.enter()
+    _assert_has(cluster, items)

@@ -230,19 +230,23 @@ def key_commands(state: State, entry_bytes: int = COMMAND_BYTES) -> Iterator[byt
     largest, is_complete = 0, True
     seen: set[Table] = set()
     for path in (each for _ in range(_PASSES) for each in _unseen_sets(state, seen)):
-        if keys := list(state.tables.get(path, Table()).rows):
-            seen.add(state.tables[path])
+        seen.add(table := state.tables.get(path, Table()))
+        keys, leaves = list(table.rows), dict[str, bool]()
         for start in range(0, len(keys), _STEP_ITEMS):
-            rows, wrong = state.tables.get(path, Table()).rows, list[_Pair]()
+            if state.tables.get(path) is not table:
+                break
+            fitting: list[_Pair] = []
             with using_schemas(state.schemas):
                 for key in keys[start : start + _STEP_ITEMS]:
                     try:
-                        if chain := _chain(rows, key):
-                            wrong.append((path, chain))
+                        chain = _chain(table.rows, key, leaves)
                     except Exception:  # It is left to another member, or to a later start.
-                        is_complete = False
-            largest = max([largest, *map(_entry_size, wrong)])
-            fitting = [pair for pair in wrong if _entry_size(pair) <= entry_bytes]
+                        chain, is_complete = None, False
+                    if chain:
+                        largest = max(largest, size := _entry_size((path, chain)))
+                        if size <= entry_bytes:
+                            fitting.append((path, chain))
+                            leaves.update(dict.fromkeys(chain[0][:-1], True))
             yield from (_command(keys=chunk) for chunk in _chunks(fitting, entry_bytes))
             yield None
     if largest > entry_bytes:
@@ -256,14 +260,21 @@ def _unseen_sets(state: State, seen: Container[Table]) -> list[str]:
     return [path for path, table in tables.items() if table.rows and table not in seen]
 
 
-def _chain(rows: Mapping[str, bytes], key: str) -> _Chain | None:
-    """Return the moves of an item and of those in its way; None if it stays."""
+def _chain(rows: Mapping[str, bytes], key: str, leaves: dict[str, bool]) -> _Chain | None:
+    """Return the moves of an item and of those in its way; None if it stays.
+
+    Args:
+        leaves: For the outdated keys found so far, whether a command moves their item. Following
+            them again would cost the square of a chain's length.
+    """
     revisions: dict[str, int] = {}
-    while key in rows and key not in revisions and (right := corrected_key(key, rows[key])) != key:
+    while key in rows and key not in leaves and (right := corrected_key(key, rows[key])) != key:
         if right is None:
             return None
+        leaves[key] = False
         revisions[key], key = STAMP.unpack_from(rows[key])[0], right
-    return ([*revisions, key], [*revisions.values()]) if revisions else None
+    can_move = revisions and (key in revisions or leaves.get(key, True))
+    return ([*revisions, key], [*revisions.values()]) if can_move else None
 
 
 def _stored_sets(state: State) -> list[str]:
