@@ -13,7 +13,7 @@ from tests.objects.changes.cluster import Cluster, Program
 pytestmark = pytest.mark.usefixtures("declared")
 
 SOURCE = """
-import pydantic, raftd
+import enum, pydantic, raftd
 from dataclasses import dataclass, field
 
 class Box:
@@ -286,7 +286,7 @@ def test_initial_items_that_each_member_has_stored_itself_move_on_all(other, at,
 @pytest.mark.parametrize("value", ["n + 1", "n - 1", "(n + 1) % 40", "39 - n", "n * 7 % 41"])
 def test_a_renumbered_enum_costs_one_key_for_each_item(value, entry_bytes, seed, monkeypatch):
     members = "{f'T{n}': %s for n in range(40)}"
-    source = f"import enum\nTag = raftd.storable(enum.IntEnum('Tag', {members}))"
+    source = f"Tag = raftd.storable(enum.IntEnum('Tag', {members}))"
     cluster, items = Cluster(SOURCE % (source % "n"), 3), [f"Tag.T{n}" for n in range(40)]
     if seed:
         random.Random(seed).shuffle(items)
@@ -305,3 +305,19 @@ def test_a_renumbered_enum_costs_one_key_for_each_item(value, entry_bytes, seed,
             cluster.propose(node, command)
         node.program.enter()
     _assert_has(cluster, items)
+
+
+@pytest.mark.sample(20)
+@pytest.mark.parametrize("place", PLACES[1:])
+@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize("value", ["[%s]", "{%s: 1}", "{%s: 1, 2: 3}", "{%s: 1, '$raftd': 3}"])
+@pytest.mark.parametrize("base", ["str", "int", "float"])
+def test_an_item_with_a_part_that_is_stored_as_its_plain_type_is_found(base, value, version, place):
+    undeclared = f"Size = enum.Enum('Size', dict(S='1'), type={base})\n"
+    cluster, item = Cluster(SOURCE % undeclared, version), place % (value % "Size.S")
+    assert cluster.call(cluster.nodes[0], "add", item)
+    _deploy(cluster, SOURCE % (undeclared + KINDS["dataclass"]))
+    if version == 3:
+        cluster.raise_version(4)
+    _propose(cluster, cluster.nodes[0])
+    _assert_has(cluster, [item])

@@ -37,6 +37,7 @@ from raftd.state_machine.interface import CannotApply
 
 _WHERE: Final = "an item of a ReplicatedSet"
 _TAGGED: Final = b'"$raftd":["class",['
+_PAIRS: Final = '"$raftd":["dict",'
 _READING: Final = replace(OUTSIDE, utf8_text=True, in_entry=True)
 """A reader looks for the key that an entry has made."""
 _UNRECORDED: Final = replace(_READING, keeps_hook_data=False)
@@ -72,7 +73,7 @@ def key_of_row(key: str, row: bytes) -> str:
 
 
 def corrected_key(key: str, row: bytes) -> str | None:
-    """Return the same; None if it is another key, and hooks do not reproduce the added item.
+    """Return the same; None if it is another key, and the row does not give the added item.
 
     Raises:
         Exception: This member lacks a class of the item, or its code fails on it.
@@ -92,6 +93,9 @@ def corrected_key(key: str, row: bytes) -> str | None:
             if isinstance(form, classes.Hooks):
                 version = found.get(VERSION, 1)
                 altered.append(instances.tried(_is_altered, form, json.dumps(data), version))
+        elif TAG in found and found[TAG][0] == "dict" and _PAIRS in key.replace("\\", ""):
+            # Its keys extended ``str``; as plain strings they are written in another form.
+            altered.append(all(type(name) is str and name != TAG for name, _ in found[TAG][1]))
         return found
 
     if (right := key_of(item)) != key:
