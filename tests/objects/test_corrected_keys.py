@@ -261,7 +261,12 @@ def test_a_set_that_moves_during_the_correction_is_corrected(others, removal, st
 @pytest.mark.parametrize("at", [0, 2])
 @pytest.mark.parametrize(
     "other",
-    ["self._more = Set(ITEMS[::-1])", "self._also = Set([1]); self._more = Set(ITEMS)"],
+    [
+        "self._more = Set(ITEMS[::-1])",
+        "self._also = Set([1]); self._more = Set(ITEMS)",
+        "self._more = Set(); self._more.update(ITEMS)",
+        "self._more = Set(); list(map(self._more.add, ITEMS[::-1]))",
+    ],
 )
 def test_initial_items_that_each_member_has_stored_itself_move_on_all(other, at, place):
     def release(default, line):
@@ -321,3 +326,44 @@ def test_an_item_with_a_part_that_is_stored_as_its_plain_type_is_found(base, val
         cluster.raise_version(4)
     _propose(cluster, cluster.nodes[0])
     _assert_has(cluster, [item])
+
+
+LARGE_INITIAL = """
+import raftd
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        %s
+        self.seats, self.tags = raftd.ReplicatedDict(), raftd.ReplicatedSet()
+        for n in range(30):
+            self.seats[f"s{n}"] = 0
+            self.tags.add(n)
+"""
+
+
+@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize("other", ["", "self.also = raftd.ReplicatedSet(); self.also.add(1)"])
+@pytest.mark.parametrize(
+    "call",
+    [
+        ("tags.add", "new"),
+        ("seats.set", "new", 1),
+        ("seats.set", "s1", 1),
+        ("seats.set", "s1", b"tagged"),
+        ("seats.update", {"s1": 1, "new": 1}),
+    ],
+)
+def test_the_calls_of_a_constructor_affect_neither_order_nor_checksum(
+    call, other, version, monkeypatch
+):
+    monkeypatch.setattr(Cluster, "prepare", Mock())  # As if the items did not fit into an entry.
+    cluster = Cluster(LARGE_INITIAL % "", version)
+    first, _, last = cluster.nodes
+    _restart(last, LARGE_INITIAL % other)
+    cluster.call(first, "seats.pop", "s0")
+    cluster.call(first, "tags.discard", 0)
+    if version == 3:
+        cluster.raise_version(4)
+    cluster.call(first, *call)
+    _restart(last, LARGE_INITIAL % other)
+    assert [*last.root.seats, *last.root.tags] == [*first.root.seats, *first.root.tags]

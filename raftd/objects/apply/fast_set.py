@@ -51,6 +51,7 @@ def apply_sets(
     rows, changed = table.rows, list[tuple[str, bytes]]()
     written: dict[str, bytes] = {}
     commits: list[Commit] = []
+    offset = applying.features.revision_offset
     for key, value in pairs:
         before = written.get(key) or rows.get(key)
         if type(value) is str or type(value) is int:
@@ -62,7 +63,8 @@ def apply_sets(
                 if not applying.features.fixed_limits:
                     raise  # Release 0.2.0 refuses the entry.
                 return None
-        row = (STAMP.pack(revision, 1) if before is None else before[:_STAMP_BYTES]) + encoded
+        stamp = STAMP.pack(offset + revision, 1) if before is None else before[:_STAMP_BYTES]
+        row = stamp + encoded
         if row != before:
             written[key] = row
             changed.append((key, row))

@@ -27,7 +27,7 @@ from raftd.objects.format.codec import (
 from raftd.objects.format.features import Features, applying
 from raftd.objects.format.notes import VERSION
 from raftd.objects.format.rows import with_present_defaults
-from raftd.objects.format.tables import DELETED, DICT, OBJECT, STAMP, Table, is_below
+from raftd.objects.format.tables import DELETED, DICT, LOW_STAMP, OBJECT, STAMP, Table, is_below
 from raftd.objects.state import shapes
 from raftd.objects.state.base import BUILT_IN, VIEWS
 from raftd.objects.state.state import Attribute, State
@@ -103,10 +103,12 @@ def store_rows(
             context.delete(stored_key)
         else:
             put(stored_key, row)
+            may_be_own = row.startswith(LOW_STAMP) and applying.features.records_schemas
+            common = row[STAMP.size :] if may_be_own else row
             if not is_tagged(row):
-                checksum = crc32(row, checksum)
+                checksum = crc32(common, checksum)
                 continue
-            checksum = crc32(without_defaults(row), checksum)
+            checksum = crc32(without_defaults(common), checksum)
             if EXACT_NOTE in row and applying.features.records_schemas:
                 store_samples(context, row)
     return checksum

@@ -22,7 +22,7 @@ from raftd.objects.format.features import applying, refuse_probe, using_schemas
 from raftd.objects.format.keys import corrected_key
 from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.schemas import Part, Schema
-from raftd.objects.format.tables import STAMP, Table, sets_in
+from raftd.objects.format.tables import REVISION_OFFSET, STAMP, Table, sets_in
 from raftd.objects.state.base import attributes_of, layout
 from raftd.objects.state.shapes import SCHEMAS
 from raftd.objects.state.state import State
@@ -58,9 +58,7 @@ _RAISE_LIMIT: Final = "raise max_entry_bytes, and max_pending_bytes if it is low
 Features = frozenset[str]
 _Pair = tuple[str, Any]  # A class and its schema, or a set and a `_Chain`.
 _Chain = tuple[list[str], list[int]]
-"""Keys, and the revisions of the items that move from each of them to the next.
-
-The rest of a stamp may differ between members, if a call has stored their own initial items."""
+"""Keys, and the revisions of the items that move from each of them to the next."""
 
 
 def own_schemas(state: State, only: Container[str] | None = None) -> dict[str, Schema]:
@@ -272,9 +270,15 @@ def _chain(rows: Mapping[str, bytes], key: str, leaves: dict[str, bool]) -> _Cha
         if right is None:
             return None
         leaves[key] = False
-        revisions[key], key = STAMP.unpack_from(rows[key])[0], right
+        revisions[key], key = _revision(rows[key]), right
     can_move = revisions and (key in revisions or leaves.get(key, True))
     return ([*revisions, key], [*revisions.values()]) if can_move else None
+
+
+def _revision(row: bytes) -> int:
+    """Return the revision that has added an item; 0 if members may have different stamps for it."""
+    revision: int = STAMP.unpack_from(row)[0]
+    return max(revision - REVISION_OFFSET, 0)
 
 
 def _stored_sets(state: State) -> list[str]:
@@ -343,7 +347,7 @@ def _move(transaction: ObjectTransaction, path: str, keys: list[str], revisions:
     draft, moved = transaction.draft(path), []
     for (key, right), revision in zip(pairwise(keys), revisions, strict=True):
         # A call, or the command of another member, may have put another item there since.
-        if (row := draft.get(key)) is not None and STAMP.unpack_from(row)[0] == revision:
+        if (row := draft.get(key)) is not None and _revision(row) == revision:
             draft.delete(key)
             moved.append((right, row))
     for right, row in moved:

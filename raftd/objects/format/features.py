@@ -7,6 +7,7 @@ from dataclasses import dataclass, fields, replace
 from typing import Any, Final, NoReturn
 
 from raftd.objects.format.schemas import Schema
+from raftd.objects.format.tables import REVISION_OFFSET
 from raftd.state_machine.interface import CannotApply
 
 ROWS_VERSION: Final = 2
@@ -39,6 +40,10 @@ class Features:
     shortens_failures: bool  # Only the class of an exception counts; see `batch.remembered`.
     digests_once: bool  # A repeated result is not in the digest: some members may not have kept it.
     in_entry: bool  # False for a caller, a reader, and an object without a node.
+
+    @property
+    def revision_offset(self) -> int:
+        return REVISION_OFFSET if self.in_entry and self.records_schemas else 0
 
 
 _ALL: Final = Features(*[True] * len(fields(Features)))

@@ -22,6 +22,14 @@ DELETED: Final = b"@deleted"
 STAMP: Final = Struct(">QI")
 """Begins each row of a dict: the revision of its insertion and a count, which give the order."""
 
+REVISION_OFFSET: Final = 1 << 48
+"""Entries add this to the revision in a stamp, from cluster version 4 on.
+
+A lower stamp may be from a member's own ``__init__``, which counts its calls as revisions."""
+
+LOW_STAMP: Final = bytes(2)
+"""Begins the rows whose stamp lacks that offset, and no others."""
+
 _Order = Callable[[dict[str, bytes]], Iterator[str]]
 """``iter`` or ``reversed``."""
 

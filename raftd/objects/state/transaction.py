@@ -92,7 +92,7 @@ class ObjectTransaction:
 
     def stamp(self) -> bytes:
         self._count += 1
-        return STAMP.pack(self.revision, self._count)
+        return STAMP.pack(applying.features.revision_offset + self.revision, self._count)
 
     def _unique_id(self) -> str:
         self._count += 1
