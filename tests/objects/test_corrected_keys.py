@@ -367,3 +367,20 @@ def test_the_calls_of_a_constructor_affect_neither_order_nor_checksum(
     cluster.call(first, *call)
     _restart(last, LARGE_INITIAL % other)
     assert [*last.root.seats, *last.root.tags] == [*first.root.seats, *first.root.tags]
+
+
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("kind", ["dataclass", "unset field"])
+def test_a_step_reads_few_large_items(kind, place, monkeypatch):
+    cluster = Cluster(SOURCE % KINDS[kind], 3)
+    node, items = cluster.nodes[0], [place % f"Tag('{n}' * 20_000)" for n in range(5)]
+    assert all(cluster.call(node, "add", item) for item in items)
+    cluster.raise_version(4)
+    monkeypatch.setattr(recording, "corrected_key", made := Mock(wraps=recording.corrected_key))
+    for command in key_commands(node.machine.state):
+        assert made.call_count <= 2
+        made.reset_mock()
+        if command:
+            cluster.propose(node, command)
+        node.program.enter()
+    _assert_has(cluster, items)

@@ -40,6 +40,7 @@ OBJECT_PREFIX: Final = "@"
 _MANGLED: Final = re.compile(r"_[^_].*?__.+(?<!__)")
 _CODEC: Final = text_of, parse_text
 _STEP_ITEMS: Final = 200
+_STEP_BYTES: Final = 32 * 1024
 _PASSES: Final = 3
 """A set that a call moves during the correction has a new table, which the next pass finds."""
 
@@ -229,13 +230,13 @@ def key_commands(state: State, entry_bytes: int = COMMAND_BYTES) -> Iterator[byt
     seen: set[Table] = set()
     for path in (each for _ in range(_PASSES) for each in _unseen_sets(state, seen)):
         seen.add(table := state.tables.get(path, Table()))
-        keys, leaves = list(table.rows), dict[str, bool]()
-        for start in range(0, len(keys), _STEP_ITEMS):
+        leaves: dict[str, bool] = {}
+        for keys in _steps(table):
             if state.tables.get(path) is not table:
                 break
             fitting: list[_Pair] = []
             with using_schemas(state.schemas):
-                for key in keys[start : start + _STEP_ITEMS]:
+                for key in keys:
                     try:
                         chain = _chain(table.rows, key, leaves)
                     except Exception:  # It is left to another member, or to a later start.
@@ -251,6 +252,18 @@ def key_commands(state: State, entry_bytes: int = COMMAND_BYTES) -> Iterator[byt
         _warn_of_entry("an outdated key of a set", largest, "lookups miss its item")
     elif is_complete and not _unseen_sets(state, seen):
         yield _command(checked=True)
+
+
+def _steps(table: Table) -> Iterator[list[str]]:
+    """Yield the present keys in groups whose items are few and small enough for one step."""
+    keys, size = list[str](), 0
+    for key in list(table.rows):
+        if len(keys) >= _STEP_ITEMS or size >= _STEP_BYTES:
+            yield keys
+            keys, size = [], 0
+        keys.append(key)
+        size += len(table.rows.get(key, b""))
+    yield keys
 
 
 def _unseen_sets(state: State, seen: Container[Table]) -> list[str]:
