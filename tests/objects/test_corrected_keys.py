@@ -236,7 +236,7 @@ def test_a_set_that_a_method_moves_keeps_its_items(kind, lacking, place):
     _assert_has(cluster, items)
 
 
-@pytest.mark.parametrize("step", range(3))
+@pytest.mark.parametrize("step", range(4))
 @pytest.mark.parametrize("removal", [("tags.discard", 0), ("tags.clear",)])
 @pytest.mark.parametrize("others", [[], [0]])
 def test_a_set_that_moves_during_the_correction_is_corrected(others, removal, step):
@@ -384,3 +384,11 @@ def test_a_step_reads_few_large_items(kind, place, monkeypatch):
             cluster.propose(node, command)
         node.program.enter()
     _assert_has(cluster, items)
+
+
+def test_no_item_is_read_until_the_cluster_has_accepted_an_entry(monkeypatch):
+    cluster, _ = _filled("dataclass", "%s")
+    cluster.raise_version(4)
+    monkeypatch.setattr(recording, "corrected_key", made := Mock(wraps=recording.corrected_key))
+    assert next(filter(None, key_commands(cluster.nodes[0].machine.state)))
+    made.assert_not_called()

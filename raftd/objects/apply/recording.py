@@ -226,6 +226,7 @@ def key_commands(state: State, entry_bytes: int = COMMAND_BYTES) -> Iterator[byt
     """Yield the commands that correct the keys of sets, and None after each short step."""
     if _UNCHECKED not in state.tables.get(SCHEMAS, Table()).rows:
         return
+    yield _command()  # While entries are refused, as on a full disk, a retry must not cost a scan.
     largest, is_complete = 0, True
     seen: set[Table] = set()
     for path in (each for _ in range(_PASSES) for each in _unseen_sets(state, seen)):
