@@ -128,10 +128,13 @@ class NodeLink(ObjectRoute):
                 await self._store_initial_values()
                 await self._correct_keys()
                 self._end_waiting()
-                if stored_at >= SCHEMAS_VERSION:
+                if stored_at < SCHEMAS_VERSION:  # The next version can store more.
+                    await access.wait_for(lambda: versions.current > stored_at)  # noqa: B023
+                elif self._state.declared and not self._state.schemas:
+                    # A member without the object delays them, and with them the correction of keys.
+                    await access.wait_for(lambda: self._state.schemas)
+                else:
                     break
-                # The next version can store more.
-                await access.wait_for(lambda: versions.current > stored_at)  # noqa: B023
             except AdminError as error:
                 if not error.retryable or error.code == Code.QUOTA:
                     self._is_postponed = error.details.get("reason") == "lacks"

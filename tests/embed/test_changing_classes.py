@@ -152,3 +152,21 @@ def test_a_hook_that_fails_is_blamed_on_the_node_that_has_run_it(start):
     error = check("", command.replace(b"2j", b"two"))
     assert error.details["members"] == "2"
     assert error.message.startswith("the code of node 2 lacks a decode= of complex")
+
+
+def test_keys_are_corrected_if_a_member_has_delayed_the_first_schemas(start, monkeypatch):
+    job = declare(("retries", int, 3))
+    cluster = start(raftd.ReplicatedSet, max_cluster_version=3)
+    cluster[1].add(job(3))
+    cluster.stop(1)
+    job = declare(("retries", int, 5))
+    with monkeypatch.context() as patch:
+        patch.setattr(Versions, "due", lambda *_: None)  # As while a member lacks the object.
+        cluster.restart(1, max_cluster_version=4)
+        cluster.wait_for(lambda: cluster[1]._raftd.state.machine.cluster_version == 4)
+        cluster.restart(1, max_cluster_version=4)
+        cluster.node(1).ready()
+        assert job(3) not in cluster[1]
+    member = cluster[1]._raftd.state.link.access.running()
+    member.loop.call_soon_threadsafe(member.versions._propose_due)
+    cluster.wait_for(lambda: job(3) in cluster[1])
