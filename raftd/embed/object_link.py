@@ -126,13 +126,14 @@ class NodeLink(ObjectRoute):
                 await self._wait_for_rows()
                 stored_at = versions.current
                 await self._store_initial_values()
+                recorded = set(self._state.schemas)
                 await self._correct_keys()
                 self._end_waiting()
                 if stored_at < SCHEMAS_VERSION:  # The next version can store more.
                     await access.wait_for(lambda: versions.current > stored_at)  # noqa: B023
-                elif self._state.declared and not self._state.schemas:
-                    # A member without the object delays them, and with them the correction of keys.
-                    await access.wait_for(lambda: self._state.schemas)
+                elif self._state.declared - recorded:
+                    # A member without the object delays schemas, and so the correction of keys.
+                    await access.wait_for(lambda: len(self._state.schemas) > len(recorded))  # noqa: B023
                 else:
                     break
             except AdminError as error:

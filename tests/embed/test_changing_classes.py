@@ -170,3 +170,22 @@ def test_keys_are_corrected_if_a_member_has_delayed_the_first_schemas(start, mon
     member = cluster[1]._raftd.state.link.access.running()
     member.loop.call_soon_threadsafe(member.versions._propose_due)
     cluster.wait_for(lambda: job(3) in cluster[1])
+
+
+def test_so_are_they_if_it_has_delayed_a_later_schema(start, monkeypatch):
+    raftd.storable(complex, encode=str, decode=complex)
+    cluster = start(raftd.ReplicatedSet)
+    cluster.node(1).ready()
+    with monkeypatch.context() as patch:
+        patch.setattr(Versions, "due", lambda *_: None)
+        for default in (3, 5):
+            cluster.stop(1)
+            job = declare(("retries", int, default))
+            cluster.restart(1)
+            cluster.node(1).ready()
+            assert job(3) not in cluster[1]
+            if default == 3:
+                cluster[1].add(job(3))
+    member = cluster[1]._raftd.state.link.access.running()
+    member.loop.call_soon_threadsafe(member.versions._propose_due)
+    cluster.wait_for(lambda: job(3) in cluster[1])
