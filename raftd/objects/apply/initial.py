@@ -50,6 +50,12 @@ def announced(member: Features) -> dict[str, int] | None:
     return None
 
 
+def inputs(state: State) -> object:
+    """Return the changing parts of a state on which `next_command` depends, except its schemas."""
+    stored = shapes.recorded(state).copy(), state.unstored.copy(), len(state.tables[""].rows)
+    return stored, state.sends_initial_values
+
+
 def next_command(state: State, members: Sequence[Features], *, is_starting: bool) -> bytes | None:
     """Return the command that is due, given the features of all members, this one included."""
     each = [found for found in map(announced, members) if found is not None]
@@ -141,6 +147,8 @@ def _shapes_command(state: State, each: list[dict[str, int]], *, may_replace: bo
         checksums = {member[path] for member in each if path in member}
         if not checksums:
             outdated.append(path)
+        elif crc32(recorded) in checksums:
+            continue  # Comparing the value would cost all its items.
         elif len(checksums) == 1 and may_replace and (row := row_at(tables, path)):
             own = shapes.initial_value(tables, path, row).as_utf8()
             if [own.row, own.items] != json.loads(recorded):

@@ -102,8 +102,8 @@ class ObjectMachine(StateMachine):
         # The checksum and the method names of each, by index.
         self._recent_commands: OrderedDict[int, tuple[int, str]] = OrderedDict()
         self._abilities = Abilities(state)
-        self._settled: object = None  # The schemas, features and limit with which none was due.
         self._due: bytes | None = None  # The last result of `_raftd_next_command`.
+        self._due_inputs: object = None
         self._queries = Queries(state)
 
     # --- loading ------------------------------------------------------------------------------
@@ -223,15 +223,13 @@ class ObjectMachine(StateMachine):
         if not features_at(self.cluster_version).records_schemas:
             return None
         state, each = self.state, list(members)
-        given = state.schemas, each, entry_bytes
-        command = (
-            None if given == self._settled else recording.next_command(state, each, entry_bytes)
-        )
-        if command is None:
-            self._settled = given
-            command = initial.next_command(state, each, is_starting=self.is_initializing)
-        self._due = command
-        return command
+        # The leader asks every second, and a command that is too large stays due.
+        inputs = state.schemas, each, entry_bytes, self.is_initializing, initial.inputs(state)
+        if inputs != self._due_inputs:
+            command = recording.next_command(state, each, entry_bytes)
+            command = command or initial.next_command(state, each, is_starting=self.is_initializing)
+            self._due, self._due_inputs = command, inputs
+        return self._due
 
     # --- applying -----------------------------------------------------------------------------
 
