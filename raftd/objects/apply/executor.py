@@ -313,8 +313,8 @@ class Executor:
             self._revision = transaction.revision
         commit(transaction, drafts, announce=moves_items)
         _save_records(context, drafts)
-        if drafts:
-            show(state, load_schemas(state, state.tables))
+        if drafts and (schemas := load_schemas(state, state.tables)) != state.schemas:
+            show(state, schemas)
 
     def _convert(self, context: ApplyContext) -> None:
         """Replace the record of cluster version 1 by rows."""

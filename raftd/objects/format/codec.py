@@ -190,6 +190,8 @@ def without_defaults(data: bytes) -> bytes:
 
 def complete(row: bytes) -> bytes:
     """Return stored JSON with all recorded fields, for a reader that has no schemas."""
+    if CLASS_BYTES not in row:
+        return row
 
     def fill(found: dict[str, Any]) -> dict[str, Any]:
         if TAG in found and found[TAG][0] == "class":
@@ -202,7 +204,7 @@ def complete(row: bytes) -> bytes:
         return found
 
     read = json.JSONDecoder(object_hook=fill).decode
-    return dump(read(row.decode()), utf8=True) if CLASS_BYTES in row else row
+    return dump(read(row.decode()), utf8=True)
 
 
 def has_notes(data: bytes) -> bool:
