@@ -269,7 +269,12 @@ def _adapted(items: Table, marker: bytes, *, is_set: bool) -> dict[str, bytes]:
     rows, start = items.rows.copy(), STAMP.size * (marker == DICT)
     if any(each.parts != each.for_new_instances.parts for each in applying.schemas.values()):
         rows = {key: row[:start] + with_present_defaults(row[start:]) for key, row in rows.items()}
-    return {key_of_row(key, row): row for key, row in rows.items()} if is_set else rows
+    if not is_set:
+        return rows
+    merged: dict[str, bytes] = {}
+    for key, row in rows.items():
+        merged.setdefault(key_of_row(key, row), row)  # A later stamp would move it in a restart.
+    return merged
 
 
 def _sort(attributes: Table) -> None:

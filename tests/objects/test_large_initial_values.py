@@ -1,0 +1,103 @@
+"""Large initial values keep their order, and background work does not convert them repeatedly."""
+
+import json
+from unittest.mock import Mock
+
+import pytest
+
+from raftd.objects.apply.recording import key_commands
+from raftd.objects.format import instances
+from tests.objects.changes.cluster import Cluster, Program
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+SOURCE = """
+import raftd
+from dataclasses import dataclass
+from raftd import ReplicatedDict as Dict, ReplicatedSet as Set
+
+@raftd.storable
+@dataclass(frozen=True)
+class Host:
+    number: int = %d
+
+@dataclass(frozen=True)
+class Mail:
+    text: str
+
+raftd.storable(Mail, encode=lambda mail: mail.text, decode=lambda text: Mail(text.lower()))
+
+class Site(raftd.Replicated):
+    def __init__(self, value):
+        self.value = value
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        self.hosts = Set()
+        self.seed = %s
+"""
+
+
+def _deploy(cluster, seed, default=0):
+    for node in cluster.nodes:
+        node.start(Program(SOURCE % (default, seed)), node.checkpoint())
+
+
+@pytest.fixture
+def too_large(monkeypatch):
+    monkeypatch.setattr(Cluster, "prepare", Cluster.record)
+
+
+@pytest.mark.usefixtures("too_large")
+@pytest.mark.parametrize("item", ["text", "Mail(text)", "Host(Mail(text))", "(1, Mail(text))"])
+@pytest.mark.parametrize("fill", ["Set(%s)", "Set(); self.seed.update(%s)"])
+def test_items_that_become_one_keep_their_order_in_a_restart(fill, item):
+    seed = fill % f"{item} for text in 'Cbca'"
+    cluster = Cluster(SOURCE % (0, seed))
+    node = cluster.nodes[0]
+    cluster.call(node, "seed.add", 0)
+    before = repr(list(node.root.seed))
+    _deploy(cluster, seed)
+    node.program.enter()
+    assert repr(list(node.root.seed)) == before
+
+
+VALUES = ["Set([Host(%d)])", "Dict({'a': Host(%d)})", "Site(Set([Host(%d)]))"]
+
+
+@pytest.mark.parametrize("value", VALUES)
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_an_idle_leader_reads_no_initial_item(is_changed, value, monkeypatch):
+    cluster = Cluster(SOURCE % (0, f"Site({value % 1})"))
+    _deploy(cluster, f"Site({value % (1 + is_changed)})")
+    due = cluster.nodes[-1].machine._raftd_next_command
+    members = [node.announced for node in cluster.nodes]
+    command = due(members) if is_changed else None  # It stays due if it is too large.
+    assert bool(command) == is_changed
+    monkeypatch.setattr(instances, "read", read := Mock(wraps=instances.read))
+    assert due(members) == command
+    read.assert_not_called()
+
+
+@pytest.mark.usefixtures("too_large")
+@pytest.mark.parametrize("value", [*VALUES, "[Host(%d)]"])
+def test_an_entry_with_corrected_keys_reads_no_other_value(value, monkeypatch):
+    cluster = Cluster(SOURCE % (0, value % 1), 3)
+    node = cluster.nodes[0]
+    cluster.call(node, "hosts.add", node.program.enter().Host(0))
+    _deploy(cluster, value % 1, default=5)
+    cluster.raise_version(4)
+    commands = list(filter(None, key_commands(node.machine.state)))
+    monkeypatch.setattr(instances, "read", read := Mock(wraps=instances.read))
+    for command in commands:
+        cluster.propose(node, command)
+    read.assert_not_called()
+    assert node.program.enter().Host(0) in node.root.hosts
+
+
+@pytest.mark.usefixtures("too_large")
+def test_the_first_change_makes_no_parser_for_each_plain_item(monkeypatch):
+    cluster = Cluster(SOURCE % (0, "Set(range(100))"))
+    monkeypatch.setattr(json, "JSONDecoder", made := Mock(wraps=json.JSONDecoder))
+    cluster.call(cluster.nodes[0], "seed.add", -1)
+    assert made.call_count < 100
