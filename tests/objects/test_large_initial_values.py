@@ -5,9 +5,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftd.objects.apply.persist import shapes_command
 from raftd.objects.apply.recording import key_commands
 from raftd.objects.format import instances
-from tests.objects.changes.cluster import Cluster, Program
+from raftd.objects.format.features import features_at
+from tests.objects.changes.cluster import Cluster, Node, Program
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -101,3 +103,17 @@ def test_the_first_change_makes_no_parser_for_each_plain_item(monkeypatch):
     monkeypatch.setattr(json, "JSONDecoder", made := Mock(wraps=json.JSONDecoder))
     cluster.call(cluster.nodes[0], "seed.add", -1)
     assert made.call_count < 100
+
+
+@pytest.mark.parametrize("value", [*VALUES, "raftd.ReplicatedQueue([%d])", "[%d]"])
+@pytest.mark.parametrize("hooks", ["encode=tick, decode=complex", "encode=abs, decode=tick"])
+def test_a_shape_is_not_replaced_for_ever_if_hooks_read_a_clock(hooks, value):
+    source = SOURCE % (0, f"Site({value.replace('%d', '1j')})")
+    kind = "complex" if hooks.endswith("tick") else "int"
+    source += f"clock = iter(range(10**6)); tick = lambda _: {kind}(next(clock))\n"
+    node = Node(Program(f"{source}raftd.storable(complex, {hooks})"), 4)
+    node.apply(shapes_command(node.machine.state, features_at(4)))
+    for _ in range(5):
+        if command := node.machine._raftd_next_command([node.announced]):
+            node.apply(command)
+    assert command is None

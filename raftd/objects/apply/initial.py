@@ -151,7 +151,8 @@ def _shapes_command(state: State, each: list[dict[str, int]], *, may_replace: bo
             continue  # Comparing the value would cost all its items.
         elif len(checksums) == 1 and may_replace and (row := row_at(tables, path)):
             own = shapes.initial_value(tables, path, row).as_utf8()
-            if [own.row, own.items] != json.loads(recorded):
+            # If hooks write another value each time, it would be due again at once.
+            if crc32(own.as_row()) in checksums:
                 outdated.append(path)
                 parts.append(own)
     return initialize_command([], utf8=True, shapes=parts, outdated=outdated) if outdated else None
