@@ -8,6 +8,7 @@ from typing import Any
 from raftd.embed.batcher import Batcher
 from raftd.embed.callers import is_called_by_node
 from raftd.embed.member_handle import MemberHandle
+from raftd.objects.apply.initial import Memo
 from raftd.objects.apply.machine import ObjectMachine
 from raftd.objects.apply.persist import initial_values_command, shapes_command
 from raftd.objects.apply.recording import key_commands
@@ -54,6 +55,9 @@ class NodeLink(ObjectRoute):
         self._name = name
         self._prepared = asyncio.Event()
         self._is_postponed = False  # Some member lacks the object, so its values are not stored.
+        self._commands = Memo[bytes | None](
+            self._state, lambda make, version: make(self._state, features_at(version))
+        )
         self._inherited_verdicts = 0  # Of the object's former nodes.
         self._batches = batches
         self._batcher = Batcher(access, machine, name, timeout)
@@ -138,7 +142,9 @@ class NodeLink(ObjectRoute):
                     break
             except AdminError as error:
                 if not error.retryable or error.code == Code.QUOTA:
-                    self._is_postponed = error.details.get("reason") == "lacks"
+                    # With schemas, the values may wait for a class while calls go on in batches.
+                    is_lacking = error.details.get("reason") == "lacks"
+                    self._is_postponed = is_lacking and not self._state.schemas
                     self._end_waiting()  # Calls meet the same obstacle, and report it.
                 await asyncio.sleep(
                     max(error.retry_after_ms / 1000, 0.05 if error.retryable else 1)
@@ -165,7 +171,7 @@ class NodeLink(ObjectRoute):
             yield command
             last = command  # It stays due if it was too large.
         for make in (shapes_command, initial_values_command):
-            yield make(self._state, features_at(versions.current))
+            yield self._commands(make, versions.current)
 
     async def _store_initial_values(self, retries: Retries | None = None) -> None:
         access = self.access
@@ -184,6 +190,7 @@ class NodeLink(ObjectRoute):
                     self._machine.name,
                 )
         self._is_postponed = False
+        self._commands.clear()
 
     async def _correct_keys(self) -> None:
         for command in key_commands(self._state, self.access.running().versions.entry_bytes_max):

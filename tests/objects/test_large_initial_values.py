@@ -117,3 +117,17 @@ def test_a_shape_is_not_replaced_for_ever_if_hooks_read_a_clock(hooks, value):
         if command := node.machine._raftd_next_command([node.announced]):
             node.apply(command)
     assert command is None
+
+
+@pytest.mark.parametrize("value", [*VALUES, "[Host(%d)]"])
+def test_a_further_call_reads_no_value_that_differs_between_new_members(value, monkeypatch):
+    cluster = Cluster(SOURCE % (0, "0"))
+    method = "\n    @raftd.replicated\n    def ping(self): pass"
+    for number, node in enumerate(cluster.nodes[:2]):
+        source = SOURCE % (0, f"0; self.new = {value % number}{method}")
+        node.start(Program(source), node.checkpoint())
+    monkeypatch.setattr(instances, "read", read := Mock(wraps=instances.read))
+    for _ in range(2):
+        read.reset_mock()
+        assert not node.machine.lacks(b'["ping",[],{},[]]', cluster.nodes[0].announced)
+    read.assert_not_called()

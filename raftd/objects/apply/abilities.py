@@ -56,6 +56,8 @@ class Abilities:
     def __init__(self, state: State) -> None:
         self._state = state
         self._parsed: _Parsed | None = None
+        self._parsed_initial: _Parsed | None = None  # It is tried again, with calls in between.
+        self._obstacle_to_initial = initial.Memo(state, self._lacks_for_initial)
 
     def features(self, *, with_schemas: bool = True) -> frozenset[str]:
         """Return the declared classes, and each method as ``path(signature) version``."""
@@ -77,6 +79,8 @@ class Abilities:
     def _parse(self, data: bytes) -> _Parsed:
         """Parse a command. The node asks several questions about each, so the last one is kept."""
         if self._parsed is None or self._parsed.data is not data:
+            if self._parsed_initial is not None and self._parsed_initial.data is data:
+                return self._parsed_initial
             if is_deeper(data, COMMAND_DEPTH_MAX):
                 raise RecursionError
             needs: set[Need] = set()
@@ -93,6 +97,8 @@ class Abilities:
                 raise Unreadable(f"the caller's {min(names)}, or the call is malformed") from None
             calls = _distinct_calls_in(command) if command.name == BATCH else [command]
             self._parsed = _Parsed(data, command, calls)
+            if command.name == INITIALIZE:
+                self._parsed_initial = self._parsed
         return self._parsed
 
     def lacks(self, data: bytes, features: frozenset[str]) -> str:
@@ -116,7 +122,7 @@ class Abilities:
             if not self._has_method(call, announced) and not self._is_for_replaced(call):
                 return f"{type(self._state.objects['']).__name__}.{describe_need(call)}"
         if not unreadable and self._may_use_unstored(calls):
-            return self._lacks_for_initial(features)
+            return self._obstacle_to_initial(features)
         return unreadable
 
     def unreadable(self, data: bytes) -> str:

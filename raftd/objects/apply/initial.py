@@ -4,9 +4,10 @@ Members announce a checksum of each initial attribute among their features.
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from functools import lru_cache
+from typing import Final, Generic, TypeVar
 from zlib import crc32
 
 from raftd.objects.apply import recording
@@ -20,6 +21,8 @@ from raftd.objects.state import shapes
 from raftd.objects.state.base import VIEWS
 from raftd.objects.state.state import State
 from raftd.state_machine.catalog import cached_by_features
+
+T = TypeVar("T")
 
 _PREFIX: Final = "initial "
 
@@ -54,6 +57,26 @@ def inputs(state: State) -> object:
     """Return the changing parts of a state on which `next_command` depends, except its schemas."""
     stored = shapes.recorded(state).copy(), state.unstored.copy(), len(state.tables[""].rows)
     return stored, state.sends_initial_values
+
+
+class Memo(Generic[T]):
+    """Keeps the results of a function that converts initial values, until its `inputs` change.
+
+    The values may wait for a member throughout an upgrade, and each attempt would cost all items.
+    """
+
+    def __init__(self, state: State, function: Callable[..., T]) -> None:
+        self._state, self._function = state, lru_cache(function)
+        self._inputs: object = None
+
+    def __call__(self, *args: object) -> T:
+        if (present := (self._state.schemas, inputs(self._state))) != self._inputs:
+            self._inputs = present
+            self.clear()
+        return self._function(*args)
+
+    def clear(self) -> None:
+        self._function.cache_clear()
 
 
 def next_command(state: State, members: Sequence[Features], *, is_starting: bool) -> bytes | None:
