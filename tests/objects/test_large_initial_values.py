@@ -9,6 +9,7 @@ from raftd.objects.apply.persist import shapes_command
 from raftd.objects.apply.recording import key_commands
 from raftd.objects.format import instances
 from raftd.objects.format.features import features_at
+from raftd.objects.state import shapes
 from tests.objects.changes.cluster import Cluster, Node, Program
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -74,7 +75,7 @@ def test_an_idle_leader_reads_no_initial_item(is_changed, value, monkeypatch):
     _deploy(cluster, f"Site({value % (1 + is_changed)})")
     due = cluster.nodes[-1].machine._raftd_next_command
     members = [node.announced for node in cluster.nodes]
-    command = due(members) if is_changed else None  # It stays due if it is too large.
+    command = due(members) if is_changed else None  # It stays due while it is refused.
     assert bool(command) == is_changed
     monkeypatch.setattr(instances, "read", read := Mock(wraps=instances.read))
     assert due(members) == command
@@ -131,3 +132,18 @@ def test_a_further_call_reads_no_value_that_differs_between_new_members(value, m
         read.reset_mock()
         assert not node.machine.lacks(b'["ping",[],{},[]]', cluster.nodes[0].announced)
     read.assert_not_called()
+
+
+@pytest.mark.parametrize("value", ["Set(range(%d))", "'x' * %d", "Site([0] * %d)"])
+@pytest.mark.parametrize("more", ["", "self.new = {}", "self.seed.new = {}", "del self.seed.old"])
+def test_a_shape_that_outgrows_an_entry_holds_up_nothing(value, more):
+    seed = f"Site({value}); self.seed.old = 0; %s"
+    cluster = Cluster(SOURCE % (0, seed % (1, "")))
+    for number, node in enumerate(cluster.nodes):
+        node.start(Program(SOURCE % (0, seed % (1000, more.format(number)))), node.checkpoint())
+    members, state = [each.announced for each in cluster.nodes], node.machine.state
+    while command := node.machine._raftd_next_command(members, 1000):
+        assert len(command) <= 1000
+        node.apply(command)
+    assert not state.unstored
+    assert ("seed.old" in shapes.recorded(state)) != more.startswith("del")

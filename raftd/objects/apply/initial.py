@@ -79,7 +79,9 @@ class Memo(Generic[T]):
         self._function.cache_clear()
 
 
-def next_command(state: State, members: Sequence[Features], *, is_starting: bool) -> bytes | None:
+def next_command(
+    state: State, members: Sequence[Features], entry_bytes: int, *, is_starting: bool
+) -> bytes | None:
     """Return the command that is due, given the features of all members, this one included."""
     each = [found for found in map(announced, members) if found is not None]
     if not each or len(each) < len(members):
@@ -94,7 +96,10 @@ def next_command(state: State, members: Sequence[Features], *, is_starting: bool
         # Nothing shows that it would replay a call with the same values, and a client from before
         # its restart does not wait for them.
         paths = sorted(state.unstored)
-    return _shapes_command(state, each, may_replace=is_alike) or values_command(state, paths)
+    command = _shapes_command(state, each, may_replace=is_alike)
+    if command and len(command) > entry_bytes:  # Calls would wait for it for ever.
+        command = _shapes_command(state, each, may_replace=False)
+    return command or values_command(state, paths)
 
 
 def abandoned(state: State, members: Sequence[Features]) -> list[str]:

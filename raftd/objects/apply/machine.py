@@ -223,11 +223,13 @@ class ObjectMachine(StateMachine):
         if not features_at(self.cluster_version).records_schemas:
             return None
         state, each = self.state, list(members)
-        # The leader asks every second, and a command that is too large stays due.
+        # The leader asks every second, and a command that is refused stays due.
         inputs = state.schemas, each, entry_bytes, self.is_initializing, initial.inputs(state)
         if inputs != self._due_inputs:
             command = recording.next_command(state, each, entry_bytes)
-            command = command or initial.next_command(state, each, is_starting=self.is_initializing)
+            command = command or initial.next_command(
+                state, each, entry_bytes, is_starting=self.is_initializing
+            )
             self._due, self._due_inputs = command, inputs
         return self._due
 
