@@ -53,24 +53,24 @@ def announced(member: Features) -> dict[str, int] | None:
     return None
 
 
-def inputs(state: State) -> object:
-    """Return the changing parts of a state on which `next_command` depends, except its schemas."""
+def _inputs(state: State) -> object:
+    """Return the changing parts of a state on which the commands for its initial values depend."""
     stored = shapes.recorded(state).copy(), state.unstored.copy(), len(state.tables[""].rows)
-    return stored, state.sends_initial_values
+    return state.schemas, stored, state.sends_initial_values
 
 
 class Memo(Generic[T]):
-    """Keeps the results of a function that converts initial values, until its `inputs` change.
+    """Keeps the results of a function that converts initial values, until its `_inputs` change.
 
     The values may wait for a member throughout an upgrade, and each attempt would cost all items.
     """
 
-    def __init__(self, state: State, function: Callable[..., T]) -> None:
-        self._state, self._function = state, lru_cache(function)
+    def __init__(self, state: State, function: Callable[..., T], size: int = 128) -> None:
+        self._state, self._function = state, lru_cache(size)(function)
         self._inputs: object = None
 
     def __call__(self, *args: object) -> T:
-        if (present := (self._state.schemas, inputs(self._state))) != self._inputs:
+        if (present := _inputs(self._state)) != self._inputs:
             self._inputs = present
             self.clear()
         return self._function(*args)

@@ -4,7 +4,7 @@ import json
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from raftd.objects.apply import admission, initial, recording
@@ -102,8 +102,8 @@ class ObjectMachine(StateMachine):
         # The checksum and the method names of each, by index.
         self._recent_commands: OrderedDict[int, tuple[int, str]] = OrderedDict()
         self._abilities = Abilities(state)
-        self._due: bytes | None = None  # The last result of `_raftd_next_command`.
-        self._due_inputs: object = None
+        # The leader asks every second, and a command that is refused stays due.
+        self._due = initial.Memo(state, self._find_due, size=1)
         self._queries = Queries(state)
 
     # --- loading ------------------------------------------------------------------------------
@@ -222,16 +222,15 @@ class ObjectMachine(StateMachine):
         """Return a command that has become due, now that the members have these features."""
         if not features_at(self.cluster_version).records_schemas:
             return None
-        state, each = self.state, list(members)
-        # The leader asks every second, and a command that is refused stays due.
-        inputs = state.schemas, each, entry_bytes, self.is_initializing, initial.inputs(state)
-        if inputs != self._due_inputs:
-            command = recording.next_command(state, each, entry_bytes)
-            command = command or initial.next_command(
-                state, each, entry_bytes, is_starting=self.is_initializing
-            )
-            self._due, self._due_inputs = command, inputs
-        return self._due
+        return self._due(tuple(members), entry_bytes, self.is_initializing)
+
+    def _find_due(
+        self, members: Sequence[frozenset[str]], entry_bytes: int, is_starting: bool
+    ) -> bytes | None:
+        command = recording.next_command(self.state, members, entry_bytes)
+        return command or initial.next_command(
+            self.state, members, entry_bytes, is_starting=is_starting
+        )
 
     # --- applying -----------------------------------------------------------------------------
 
