@@ -10,8 +10,8 @@ from raftd.embed.callers import is_called_by_node
 from raftd.embed.member_handle import MemberHandle
 from raftd.objects.apply.initial import Memo
 from raftd.objects.apply.machine import ObjectMachine
+from raftd.objects.apply.outdated_keys import key_commands
 from raftd.objects.apply.persist import initial_values_command, shapes_command
-from raftd.objects.apply.recording import key_commands
 from raftd.objects.calling.retries import Retries, Steps, Unanswered, result_of, send_call
 from raftd.objects.format import log
 from raftd.objects.format.batch import EMPTY_BATCH

@@ -6,27 +6,17 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftd.objects.apply import recording
-from raftd.objects.apply.recording import key_commands
+from raftd.objects.apply import outdated_keys
+from raftd.objects.apply.outdated_keys import key_commands
 from tests.objects.changes.cluster import Cluster, Program
+from tests.objects.changes.places import HOLDERS
 
 pytestmark = pytest.mark.usefixtures("declared")
 
-SOURCE = """
+SOURCE = f"""
 import enum, pydantic, raftd
 from dataclasses import dataclass, field
-
-class Box:
-    def __init__(self, part):
-        self.part = part
-
-raftd.storable(Box, encode=lambda box: box.part, decode=Box)
-
-@raftd.storable
-@dataclass(frozen=True)
-class Note:
-    part: object = field(hash=False)
-
+{HOLDERS}
 %s
 
 class Root(raftd.Replicated):
@@ -41,7 +31,7 @@ class Root(raftd.Replicated):
     def swap(self):
         self.tags, self.spare = getattr(self, "spare", raftd.ReplicatedSet()), self.tags
 """
-PLACES = ["%s", "Box(%s)", "Note([%s])", "Note(dict(é=%s))", "(1, frozenset([Box(%s)]))"]
+PLACES = ["%s", "Box(%s)", "Label([%s])", "Label(dict(é=%s))", "(1, frozenset([Box(%s)]))"]
 
 DATACLASS = "@raftd.storable\n@dataclass(frozen=True)\nclass Tag:\n    "
 HOOKS = "class Tag(Box): pass\nraftd.storable(Tag, encode=lambda tag: %s, decode=lambda data: %s)"
@@ -299,8 +289,10 @@ def test_a_renumbered_enum_costs_one_key_for_each_item(value, entry_bytes, seed,
     for node in cluster.nodes:
         _restart(node, SOURCE % (source % value))
     cluster.raise_version(4)
-    monkeypatch.setattr(recording, "_STEP_ITEMS", 7)
-    monkeypatch.setattr(recording, "corrected_key", made := Mock(wraps=recording.corrected_key))
+    monkeypatch.setattr(outdated_keys, "_STEP_ITEMS", 7)
+    monkeypatch.setattr(
+        outdated_keys, "corrected_key", made := Mock(wraps=outdated_keys.corrected_key)
+    )
     late = _commands(cluster.nodes[0], entry_bytes)
     assert made.call_count == len(items)
     # Two members take turns, and one of them has made its commands from the former rows.
@@ -328,47 +320,6 @@ def test_an_item_with_a_part_that_is_stored_as_its_plain_type_is_found(base, val
     _assert_has(cluster, [item])
 
 
-LARGE_INITIAL = """
-import raftd
-
-class Root(raftd.Replicated):
-    def __init__(self):
-        %s
-        self.seats, self.tags = raftd.ReplicatedDict(), raftd.ReplicatedSet()
-        for n in range(30):
-            self.seats[f"s{n}"] = 0
-            self.tags.add(n)
-"""
-
-
-@pytest.mark.parametrize("version", [3, 4])
-@pytest.mark.parametrize("other", ["", "self.also = raftd.ReplicatedSet(); self.also.add(1)"])
-@pytest.mark.parametrize(
-    "call",
-    [
-        ("tags.add", "new"),
-        ("seats.set", "new", 1),
-        ("seats.set", "s1", 1),
-        ("seats.set", "s1", b"tagged"),
-        ("seats.update", {"s1": 1, "new": 1}),
-    ],
-)
-def test_the_calls_of_a_constructor_affect_neither_order_nor_checksum(
-    call, other, version, monkeypatch
-):
-    monkeypatch.setattr(Cluster, "prepare", Mock())  # As if the items did not fit into an entry.
-    cluster = Cluster(LARGE_INITIAL % "", version)
-    first, _, last = cluster.nodes
-    _restart(last, LARGE_INITIAL % other)
-    cluster.call(first, "seats.pop", "s0")
-    cluster.call(first, "tags.discard", 0)
-    if version == 3:
-        cluster.raise_version(4)
-    cluster.call(first, *call)
-    _restart(last, LARGE_INITIAL % other)
-    assert [*last.root.seats, *last.root.tags] == [*first.root.seats, *first.root.tags]
-
-
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("kind", ["dataclass", "unset field"])
 def test_a_step_reads_few_large_items(kind, place, monkeypatch):
@@ -376,7 +327,9 @@ def test_a_step_reads_few_large_items(kind, place, monkeypatch):
     node, items = cluster.nodes[0], [place % f"Tag('{n}' * 20_000)" for n in range(5)]
     assert all(cluster.call(node, "add", item) for item in items)
     cluster.raise_version(4)
-    monkeypatch.setattr(recording, "corrected_key", made := Mock(wraps=recording.corrected_key))
+    monkeypatch.setattr(
+        outdated_keys, "corrected_key", made := Mock(wraps=outdated_keys.corrected_key)
+    )
     for command in key_commands(node.machine.state):
         assert made.call_count <= 2
         made.reset_mock()
@@ -389,6 +342,8 @@ def test_a_step_reads_few_large_items(kind, place, monkeypatch):
 def test_no_item_is_read_until_the_cluster_has_accepted_an_entry(monkeypatch):
     cluster, _ = _filled("dataclass", "%s")
     cluster.raise_version(4)
-    monkeypatch.setattr(recording, "corrected_key", made := Mock(wraps=recording.corrected_key))
+    monkeypatch.setattr(
+        outdated_keys, "corrected_key", made := Mock(wraps=outdated_keys.corrected_key)
+    )
     assert next(filter(None, key_commands(cluster.nodes[0].machine.state)))
     made.assert_not_called()

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftd.objects.apply.outdated_keys import key_commands
 from raftd.objects.apply.persist import shapes_command
-from raftd.objects.apply.recording import key_commands
 from raftd.objects.format import instances
 from raftd.objects.format.features import features_at
 from raftd.objects.state import shapes
@@ -147,3 +147,44 @@ def test_a_shape_that_outgrows_an_entry_holds_up_nothing(value, more):
         node.apply(command)
     assert not state.unstored
     assert ("seed.old" in shapes.recorded(state)) != more.startswith("del")
+
+
+FILLED_BY_CALLS = """
+import raftd
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        %s
+        self.seats, self.tags = raftd.ReplicatedDict(), raftd.ReplicatedSet()
+        for n in range(30):
+            self.seats[f"s{n}"] = 0
+            self.tags.add(n)
+"""
+
+
+@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize("other", ["", "self.also = raftd.ReplicatedSet(); self.also.add(1)"])
+@pytest.mark.parametrize(
+    "call",
+    [
+        ("tags.add", "new"),
+        ("seats.set", "new", 1),
+        ("seats.set", "s1", 1),
+        ("seats.set", "s1", b"tagged"),
+        ("seats.update", {"s1": 1, "new": 1}),
+    ],
+)
+def test_the_calls_of_a_constructor_affect_neither_order_nor_checksum(
+    call, other, version, monkeypatch
+):
+    monkeypatch.setattr(Cluster, "prepare", Mock())  # As if the items did not fit into an entry.
+    cluster = Cluster(FILLED_BY_CALLS % "", version)
+    first, _, last = cluster.nodes
+    last.start(Program(FILLED_BY_CALLS % other), last.checkpoint())
+    cluster.call(first, "seats.pop", "s0")
+    cluster.call(first, "tags.discard", 0)
+    if version == 3:
+        cluster.raise_version(4)
+    cluster.call(first, *call)
+    last.start(Program(FILLED_BY_CALLS % other), last.checkpoint())
+    assert [*last.root.seats, *last.root.tags] == [*first.root.seats, *first.root.tags]

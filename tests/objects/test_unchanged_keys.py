@@ -8,6 +8,7 @@ import itertools
 import pytest
 
 from tests.objects.changes.cluster import Cluster, Program
+from tests.objects.changes.places import HOLDERS
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -113,19 +114,7 @@ def test_nor_does_a_default_that_only_a_model_can_have(hint, default, items):
     assert _keys(4, items, **parts) == _keys(3, items, **parts)
 
 
-HOLDERS = """
-class Box:
-    def __init__(self, part):
-        self.part = part
-
-raftd.storable(Box, encode=lambda box: box.part, decode=Box)
-
-@raftd.storable
-@dataclass(frozen=True)
-class Note:
-    part: object = field(hash=False)
-"""
-PLACES = ["Box(%s)", "Box([Box(%s)])", "Note(dict(é=%s))", "Note(Box(%s))"]
+PLACES = ["Box(%s)", "Box([Box(%s)])", "Label(dict(é=%s))", "Label(Box(%s))"]
 HEADS = [MODEL % "", "@dataclass\nclass Tag:", "class Tag(NamedTuple):"]
 
 

@@ -18,8 +18,7 @@ from raftd.objects.format import classes, log, schemas
 from raftd.objects.format.calls import Command
 from raftd.objects.format.codec import decode_given, own_schema, parse_text, text_of
 from raftd.objects.format.defaults import follow
-from raftd.objects.format.features import applying, refuse_probe, using_schemas
-from raftd.objects.format.keys import corrected_key
+from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.schemas import Part, Schema
 from raftd.objects.format.tables import REVISION_OFFSET, STAMP, Table, sets_in
@@ -33,17 +32,12 @@ from raftd.state_machine.interface import CannotApply
 RECORD: Final = "@schemas"
 """The name of the command."""
 
-_UNCHECKED: Final = ""
+UNCHECKED: Final = ""
 """The key of a row beside the schemas while the keys of sets have not been compared with them."""
 
 OBJECT_PREFIX: Final = "@"
 _MANGLED: Final = re.compile(r"_[^_].*?__.+(?<!__)")
 _CODEC: Final = text_of, parse_text
-_STEP_ITEMS: Final = 200
-_STEP_BYTES: Final = 32 * 1024
-_PASSES: Final = 3
-"""A set that a call moves during the correction has a new table, which the next pass finds."""
-
 _SLOW_FACTORY_SECONDS: Final = 5.0
 COMMAND_BYTES: Final = 1024 * 1024
 """Schemas or keys beyond this go into further commands, even if an entry could hold them."""
@@ -57,8 +51,8 @@ WITHHELD: Final = schemas.FEATURE_PREFIX + "withheld"
 _RAISE_LIMIT: Final = "raise max_entry_bytes, and max_pending_bytes if it is lower, on every member"
 
 Features = frozenset[str]
-_Pair = tuple[str, Any]  # A class and its schema, or a set and a `_Chain`.
-_Chain = tuple[list[str], list[int]]
+Pair = tuple[str, Any]  # A class and its schema, or a set and a `Chain`.
+Chain = tuple[list[str], list[int]]
 """Keys, and the revisions of the items that move from each of them to the next."""
 
 
@@ -174,20 +168,20 @@ def next_command(
         having = [member[name] for member in each if name in member]
         if (schema := schemas.successor(name, state.schemas.get(name), having)) is None:
             continue
-        if (size := _entry_size((name, schema.text()))) <= entry_bytes:
+        if (size := entry_size((name, schema.text()))) <= entry_bytes:
             changed.append((name, schema.text()))
         elif having:
-            _warn_of_entry(f"the schema of {name}", size, "changes of the class are not checked")
+            warn_of_entry(f"the schema of {name}", size, "changes of the class are not checked")
     # Large enums come last, because calls are less likely to wait for them.
     changed.sort(key=lambda pair: len(pair[1]))
-    return _command(schemas=dict(next(_chunks(changed, entry_bytes)))) if changed else None
+    return record_command(schemas=dict(next(chunks(changed, entry_bytes)))) if changed else None
 
 
 def outgrown(state: State, entry_bytes: int) -> str:
     """Return why a change of a recorded class cannot be recorded; empty if all can."""
     for name, own in own_schemas(state, state.schemas).items():
         schema = name in state.schemas and schemas.successor(name, state.schemas[name], [own])
-        if schema and (size := _entry_size((name, schema.text()))) > entry_bytes:
+        if schema and (size := entry_size((name, schema.text()))) > entry_bytes:
             return (
                 f"the changed schema of {name} needs an entry of {size} bytes, and the limit is"
                 f" {entry_bytes}; make the class smaller, or first {_RAISE_LIMIT}"
@@ -195,15 +189,15 @@ def outgrown(state: State, entry_bytes: int) -> str:
     return ""
 
 
-def _entry_size(pair: _Pair) -> int:
+def entry_size(pair: Pair) -> int:
     return _ENVELOPE_BYTES + len(json.dumps(pair))
 
 
-def _chunks(pairs: list[_Pair], entry_bytes: int) -> Iterator[list[_Pair]]:
+def chunks(pairs: list[Pair], entry_bytes: int) -> Iterator[list[Pair]]:
     """Divide schemas or keys, each of which fits into an entry, among commands."""
-    chunk, size = list[_Pair](), 0
+    chunk, size = list[Pair](), 0
     for pair in pairs:
-        needed = _entry_size(pair)
+        needed = entry_size(pair)
         if chunk and size + needed > min(entry_bytes, COMMAND_BYTES):
             yield chunk
             chunk, size = [], 0
@@ -214,88 +208,21 @@ def _chunks(pairs: list[_Pair], entry_bytes: int) -> Iterator[list[_Pair]]:
 
 
 @lru_cache(1024)
-def _warn_of_entry(what: str, size: int, effect: str) -> None:
+def warn_of_entry(what: str, size: int, effect: str) -> None:
     log.warning("%s needs an entry of %d bytes, so %s; %s", what, size, effect, _RAISE_LIMIT)
 
 
-def _command(**keywords: Any) -> bytes:
+def record_command(**keywords: Any) -> bytes:
     return json.dumps([RECORD, [], keywords, []]).encode()
 
 
-def key_commands(state: State, entry_bytes: int = COMMAND_BYTES) -> Iterator[bytes | None]:
-    """Yield the commands that correct the keys of sets, and None after each short step."""
-    if _UNCHECKED not in state.tables.get(SCHEMAS, Table()).rows:
-        return
-    yield _command()  # While entries are refused, as on a full disk, a retry must not cost a scan.
-    largest, is_complete = 0, True
-    seen: set[Table] = set()
-    for path in (each for _ in range(_PASSES) for each in _unseen_sets(state, seen)):
-        seen.add(table := state.tables.get(path, Table()))
-        leaves: dict[str, bool] = {}
-        for keys in _steps(table):
-            if state.tables.get(path) is not table:
-                break
-            fitting: list[_Pair] = []
-            with using_schemas(state.schemas):
-                for key in keys:
-                    try:
-                        chain = _chain(table.rows, key, leaves)
-                    except Exception:  # It is left to another member, or to a later start.
-                        chain, is_complete = None, False
-                    if chain:
-                        largest = max(largest, size := _entry_size((path, chain)))
-                        if size <= entry_bytes:
-                            fitting.append((path, chain))
-                            leaves.update(dict.fromkeys(chain[0][:-1], True))
-            yield from (_command(keys=chunk) for chunk in _chunks(fitting, entry_bytes))
-            yield None
-    if largest > entry_bytes:
-        _warn_of_entry("an outdated key of a set", largest, "lookups miss its item")
-    elif is_complete and not _unseen_sets(state, seen):
-        yield _command(checked=True)
-
-
-def _steps(table: Table) -> Iterator[list[str]]:
-    """Yield the present keys in groups whose items are few and small enough for one step."""
-    keys, size = list[str](), 0
-    for key in list(table.rows):
-        if len(keys) >= _STEP_ITEMS or size >= _STEP_BYTES:
-            yield keys
-            keys, size = [], 0
-        keys.append(key)
-        size += len(table.rows.get(key, b""))
-    yield keys
-
-
-def _unseen_sets(state: State, seen: Container[Table]) -> list[str]:
-    tables = {path: state.tables[path] for path in _stored_sets(state)}
-    return [path for path, table in tables.items() if table.rows and table not in seen]
-
-
-def _chain(rows: Mapping[str, bytes], key: str, leaves: dict[str, bool]) -> _Chain | None:
-    """Return the moves of an item and of those in its way; None if it stays.
-
-    Args:
-        leaves: For the outdated keys found so far, whether a command moves their item. Following
-            them again would cost the square of a chain's length.
-    """
-    revisions: dict[str, int] = {}
-    while key in rows and key not in leaves and (right := corrected_key(key, rows[key])) != key:
-        if right is None:
-            return None
-        leaves[key] = False
-        revisions[key], key = _revision(rows[key]), right
-    can_move = revisions and (key in revisions or leaves.get(key, True))
-    return ([*revisions, key], [*revisions.values()]) if can_move else None
-
-
-def _revision(row: bytes) -> int:
+def added_at(row: bytes) -> int:
     """Return the revision that has added an item; 0 if members may have different stamps for it."""
     revision: int = STAMP.unpack_from(row)[0]
     return max(revision - REVISION_OFFSET, 0)
 
 
-def _stored_sets(state: State) -> list[str]:
+def stored_sets(state: State) -> list[str]:
     """Return the tables of the sets that all members have, whatever their ``__init__`` makes."""
     sets = sets_in(state.tables, state.objects[""]._raftd_marker)
     return [path for path in sets if path not in state.unstored]
@@ -305,8 +232,8 @@ def _schemas_in(command: Command) -> dict[str, Schema]:
     """Return the schemas of a command; ValueError if it is malformed."""
     try:
         given = command.kwargs.get("schemas", {})
-        if _UNCHECKED in given:
-            raise ValueError(_UNCHECKED)
+        if UNCHECKED in given:
+            raise ValueError(UNCHECKED)
         return {name: Schema.parse(text, _CODEC) for name, text in given.items()}
     except (TypeError, AttributeError) as error:
         raise ValueError(error) from None
@@ -332,7 +259,7 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
         CannotApply: A class of this member does not fit its new schema.
     """
     state, draft = transaction.state, transaction.draft(SCHEMAS)
-    sets = _stored_sets(state)
+    sets = stored_sets(state)
     given = _schemas_in(command)
     mine = own_schemas(state, given)
     for name, schema in given.items():
@@ -346,22 +273,22 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
             raise CannotApply(why)
         draft.put(name, schema.text().encode())
         if before is None and any(state.tables[path].rows for path in sets):
-            draft.put(_UNCHECKED, b"1")
+            draft.put(UNCHECKED, b"1")
     for path, (keys, revisions) in command.kwargs.get("keys", ()):
         if path in sets:
             _move(transaction, path, keys, revisions)
     if command.kwargs.get("checked"):
-        draft.delete(_UNCHECKED)
+        draft.delete(UNCHECKED)
 
 
 def _move(transaction: ObjectTransaction, path: str, keys: list[str], revisions: list[int]) -> None:
-    """Apply a `_Chain`; ValueError or TypeError if it is malformed."""
+    """Apply a `Chain`; ValueError or TypeError if it is malformed."""
     if not all(map(str.isascii, keys)):
         raise ValueError(keys)
     draft, moved = transaction.draft(path), []
     for (key, right), revision in zip(pairwise(keys), revisions, strict=True):
         # A call, or the command of another member, may have put another item there since.
-        if (row := draft.get(key)) is not None and _revision(row) == revision:
+        if (row := draft.get(key)) is not None and added_at(row) == revision:
             draft.delete(key)
             moved.append((right, row))
     for right, row in moved:
@@ -371,7 +298,7 @@ def _move(transaction: ObjectTransaction, path: str, keys: list[str], revisions:
 
 def stored_schemas(tables: Mapping[str, Table]) -> dict[str, Schema]:
     rows = tables[SCHEMAS].rows if SCHEMAS in tables else {}
-    texts = {name: row.decode() for name, row in rows.items() if name != _UNCHECKED}
+    texts = {name: row.decode() for name, row in rows.items() if name != UNCHECKED}
     return {name: Schema.parse(text, _CODEC) for name, text in texts.items()}
 
 

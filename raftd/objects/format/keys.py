@@ -62,12 +62,16 @@ def key_in(keys: Container[str], item: Any) -> str:
     return key
 
 
+def _item_in(row: bytes) -> Any:
+    return hashable(decode(row[STAMP.size :]))
+
+
 def key_of_row(key: str, row: bytes) -> str:
     """Return the key that the schemas give the item in a row, whose key was made without them."""
     if _TAGGED not in row:
         return key
     try:
-        return key_of(hashable(decode(row[STAMP.size :])))
+        return key_of(_item_in(row))
     except (TypeError, LookupError):
         return key
 
@@ -80,7 +84,7 @@ def corrected_key(key: str, row: bytes) -> str | None:
     """
     if _TAGGED not in row:
         return key
-    item = hashable(decode(row[STAMP.size :]))
+    item = _item_in(row)
     if placeholders.find(item) is not None:
         raise LookupError(key)
     altered = []

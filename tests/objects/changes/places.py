@@ -38,9 +38,9 @@ PLACES = {
     ),
     "ReplicatedSet": _in_set("value", "item"),
     "tuple in a ReplicatedSet": _in_set("(1, value)", "item[1]"),
-    "data of hooks in a ReplicatedSet": _in_set("Box(value)", "item.inner", is_hashed=False),
+    "data of hooks in a ReplicatedSet": _in_set("Box(value)", "item.part", is_hashed=False),
     "field without a hash in a ReplicatedSet": _in_set(
-        "Label(dict(a=value))", "item.inner['a']", is_hashed=False
+        "Label(dict(a=value))", "item.part['a']", is_hashed=False
     ),
     "argument": Place("[]", "self.held.append(meaning(value).get('a', 0))", "[]"),
     "result": Place("None", "self.held = build(0)", "[]", "pass"),
@@ -56,17 +56,19 @@ ADDED = {
 }
 """The initial value of an attribute that a release adds together with its change."""
 
-_HOLDERS = """
-class Box:
-    def __init__(self, inner):
-        self.inner = inner
+HOLDERS = """
+import dataclasses
 
-raftd.storable(Box, encode=lambda box: box.inner, decode=Box)
+class Box:
+    def __init__(self, part):
+        self.part = part
+
+raftd.storable(Box, encode=lambda box: box.part, decode=Box)
 
 @raftd.storable
 @dataclasses.dataclass(frozen=True)
 class Label:
-    inner: dict = dataclasses.field(hash=False)
+    part: object = dataclasses.field(hash=False)
 """
 
 _ROOT = """
@@ -151,7 +153,7 @@ def source(name, added="", nested=""):
     assignment = added and f"self.added = {ADDED[added]}"
     return _ROOT.format(
         place=PLACES[name],
-        holders=_HOLDERS if name.endswith("in a ReplicatedSet") else "",
+        holders=HOLDERS if name.endswith("in a ReplicatedSet") else "",
         returns=name == "result",
         added=assignment,
         nested=nested and f"self.added, self.attempt = {ADDED[nested]}, 'ATTEMPT'",
