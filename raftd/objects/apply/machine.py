@@ -104,6 +104,7 @@ class ObjectMachine(StateMachine):
         self._abilities = Abilities(state)
         # The leader asks every second, and a command that is refused stays due.
         self._due = initial.Memo(state, self._find_due, size=1)
+        self._last_due: bytes | None = None
         self._queries = Queries(state)
 
     # --- loading ------------------------------------------------------------------------------
@@ -200,7 +201,7 @@ class ObjectMachine(StateMachine):
 
     def frees_space(self, command: bytes) -> bool:
         # Removals may be waiting for it.
-        return command == self._due or self._abilities.frees_space(command)
+        return command == self._last_due or self._abilities.frees_space(command)
 
     def _raftd_shortfall(self, members: list[frozenset[str]], features: frozenset[str]) -> str:
         return self._abilities.shortfall(members, features)
@@ -222,7 +223,8 @@ class ObjectMachine(StateMachine):
         """Return a command that has become due, now that the members have these features."""
         if not features_at(self.cluster_version).records_schemas:
             return None
-        return self._due(tuple(members), entry_bytes, self.is_initializing)
+        self._last_due = self._due(tuple(members), entry_bytes, self.is_initializing)
+        return self._last_due
 
     def _find_due(
         self, members: Sequence[frozenset[str]], entry_bytes: int, is_starting: bool

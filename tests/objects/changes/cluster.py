@@ -105,6 +105,8 @@ class Cluster:
         node.program.enter()
         due = getattr(node.machine, "_raftd_next_command", lambda _: None)
         while node.is_up and (command := due([each.announced for each in self.nodes])):
+            if not node.machine.frees_space(command):
+                raise Wrong("a full disk would refuse a command for which removals may wait")
             self.propose(node, command)
             node.program.enter()
 
