@@ -7,6 +7,7 @@ import pytest
 
 from raftd.objects.apply.outdated_keys import key_commands
 from raftd.objects.apply.persist import shapes_command
+from raftd.objects.apply.recording import warn_of_entry
 from raftd.objects.format import instances
 from raftd.objects.format.features import features_at
 from raftd.objects.state import shapes
@@ -147,6 +148,25 @@ def test_a_shape_that_outgrows_an_entry_holds_up_nothing(value, more):
         node.apply(command)
     assert not state.unstored
     assert ("seed.old" in shapes.recorded(state)) != more.startswith("del")
+
+
+@pytest.mark.parametrize("value", ["Set(['x' * (%d // 2)])", "'é' * (%d // 2)", "Site('x' * %d)"])
+@pytest.mark.parametrize("sizes", [(2000, 9), (9, 2000), (600, 9, 600), (600, 600, 2000, 600)])
+def test_the_shapes_that_fit_into_an_entry_are_replaced(value, sizes, caplog):
+    def seed(sizes):
+        return "0" + "".join(f"; self.s{at} = Site({value % n})" for at, n in enumerate(sizes))
+
+    cluster = Cluster(SOURCE % (0, seed([1] * len(sizes))))
+    _deploy(cluster, seed(sizes))
+    node, members = cluster.nodes[-1], [each.announced for each in cluster.nodes]
+    warn_of_entry.cache_clear()
+    while command := node.machine._raftd_next_command(members, 1000):
+        assert len(command) <= 1000
+        node.apply(command)
+    recorded, own = shapes.recorded(node.machine.state), shapes.own_parts(node.machine.state)
+    kept = [part.path for part in own if recorded[part.path] != part.as_utf8().as_row()]
+    assert [path[:2] for path in kept] == [f"s{at}" for at, n in enumerate(sizes) if n > 1000]
+    assert all(path in caplog.text for path in kept)
 
 
 FILLED_BY_CALLS = """

@@ -96,9 +96,7 @@ def next_command(
         # Nothing shows that it would replay a call with the same values, and a client from before
         # its restart does not wait for them.
         paths = sorted(state.unstored)
-    command = _shapes_command(state, each, may_replace=is_alike)
-    if command and len(command) > entry_bytes:  # Calls would wait for it for ever.
-        command = _shapes_command(state, each, may_replace=False)
+    command = _shapes_command(state, each, entry_bytes, may_replace=is_alike)
     return command or values_command(state, paths)
 
 
@@ -168,19 +166,27 @@ def values_command(state: State, paths: list[str]) -> bytes | None:
     return initial_values_command(state, features_at(SCHEMAS_VERSION), related)
 
 
-def _shapes_command(state: State, each: list[dict[str, int]], *, may_replace: bool) -> bytes | None:
+def _shapes_command(
+    state: State, each: list[dict[str, int]], entry_bytes: int, *, may_replace: bool
+) -> bytes | None:
     """Forget the parts of shapes that no member has; replace those that all have changed alike."""
-    outdated, parts, tables = [], [], state.initial or {}
+    outdated, parts, tables, total = [], [], state.initial or {}, 0
     for path, recorded in sorted(shapes.recorded(state).items()):
-        checksums = {member[path] for member in each if path in member}
-        if not checksums:
-            outdated.append(path)
-        elif crc32(recorded) in checksums:
+        checksums, new = {member[path] for member in each if path in member}, []
+        if crc32(recorded) in checksums:
             continue  # Comparing the value would cost all its items.
-        elif len(checksums) == 1 and may_replace and (row := row_at(tables, path)):
-            own = shapes.initial_value(tables, path, row).as_utf8()
-            # If hooks write another value each time, it would be due again at once.
-            if crc32(own.as_row()) in checksums:
-                outdated.append(path)
-                parts.append(own)
+        if len(checksums) == 1 and may_replace and (row := row_at(tables, path)):
+            new = [shapes.initial_value(tables, path, row).as_utf8()]
+        # If hooks write another value than was announced, it would be due again at once.
+        if checksums != {crc32(part.as_row()) for part in new}:
+            continue
+        size = len(initialize_command([], utf8=True, shapes=new, outdated=[path]))
+        if size > entry_bytes:  # Calls would wait for it for ever.
+            effect = "members may differ when a release removes that attribute"
+            recording.warn_of_entry(f"the new initial value of {path}", size, effect)
+            continue
+        if (total := total + size) > entry_bytes:
+            break  # The others are due next.
+        outdated.append(path)
+        parts += new
     return initialize_command([], utf8=True, shapes=parts, outdated=outdated) if outdated else None
