@@ -208,7 +208,9 @@ class Abilities:
         for need in needs:
             schema = self._state.schemas.get(need[1]) if len(need) == 3 else None
             if schema and need[-1] not in schema.parts:
-                found.add(need)
+                form = classes.BY_NAME.get(need[1])
+                if form is None or not form.is_attribute(need[-1]):  # No schema will have a slot.
+                    found.add(need)
         return found
 
     def blocks_caller(self, data: bytes) -> bool:

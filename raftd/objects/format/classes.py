@@ -82,6 +82,10 @@ class Form:
     def own_name(self, stored: str) -> str:
         return self._own.get(stored, stored)
 
+    def is_attribute(self, stored: str) -> bool:
+        """Return whether an instance can hold a value of this name that is not a field."""
+        return False
+
     def write(self, value: Any) -> Any:
         """Return a storable value from which `read` makes an equal instance."""
         raise NotImplementedError
@@ -228,7 +232,7 @@ class Record(Form):
     """An instance is stored as its fields, and made again without ``__init__`` or validation.
 
     Attributes:
-        keeps_attributes: It stores other attributes than its fields, too.
+        keeps_attributes: It stores attributes of any name, beside its fields.
         is_ordered: Its instances are sorted by the positions of their fields.
         class_defaults: The descriptors of `defaults`, for fields that ``__init__`` does not assign.
     """
@@ -485,6 +489,10 @@ class _Dataclass(Record):
                 vars(instance)[name] = value
         return instance
 
+    def is_attribute(self, stored: str) -> bool:
+        has_place = self.keeps_attributes or self.own_name(stored) in self._slots
+        return has_place and stored not in self.name_set
+
     def needs(self, data: Any) -> Iterable[str]:
         return [name for name in data if name in self.names or not self.keeps_attributes]
 
@@ -659,7 +667,7 @@ def _check_renamed(form: Form, renamed: Mapping[str, str]) -> None:
     own = {name for each in lists for name in getattr(kind, each, ())}
     own |= {each.name for each in kind.__members__.values()} if form.is_enum else set()
     for new, old in renamed.items():
-        is_mangled = getattr(form, "keeps_attributes", False) and new[:1] == "_" and "__" in new
+        is_mangled = form.is_attribute(old) and new[:1] == "_" and "__" in new
         if isinstance(form, Hooks) or not (new in own or is_mangled):
             raise ValueError(f"{form.name} has no field or member {new!r} that could be renamed")
         if list(map(form.stored_name, {*own, *renamed})).count(old) > 1:

@@ -353,7 +353,7 @@ def _to_carry(
         part, is_own = parts.get(name), name in form.name_set
         if part is None:
             # A renamed field may have taken the name of an attribute.
-            is_attribute = form.keeps_attributes and form.stored_name(name) == name
+            is_attribute = form.is_attribute(name) and form.stored_name(name) == name
             if (schema is not None) if is_own else not (name[:1] == "$" or is_attribute):
                 values[name] = value
         elif not is_own:
