@@ -4,6 +4,7 @@ The key of a declared class follows from its recorded schema, and stays the same
 changes. Until the class first changes it is also the key that release 0.3.0 gives it.
 """
 
+import inspect
 import json
 from collections.abc import Container
 from contextlib import suppress
@@ -212,16 +213,20 @@ def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any])
     is_tuple, fields = schema.family == schemas.TUPLE, {}
     for field in parts.keys() - data.keys():  # An unset field counts as its row is read.
         data = data | {field: parse_text(parts[field].first or "null")}
-    for field, value in data.items():
-        part = parts.get(field)
+    form = classes.BY_TYPE.get(type(item))
+    shown = form.compared(item) if isinstance(form, classes.Record) else {}
+    for field, stored in data.items():
+        part, value = parts.get(field), shown.get(field, stored)
+        if form and value is not stored and not _has_getter(form, field):
+            value = stored
         if part and part.is_compared and (part.is_added or not is_tuple):
             if applying.has_placeholders and _is_implied_instance(value, part):
                 continue
             key = _field_key(value)
             if not part.is_implied or key != _implied_key(schema, field):
                 fields[field] = key
-    if isinstance(form := classes.BY_TYPE.get(type(item)), classes.Record):
-        for field, value in form.compared(item).items():
+    if isinstance(form, classes.Record):
+        for field, value in shown.items():
             if field not in parts and (field in data or field not in form.name_set):
                 fields[field] = _field_key(value)
     elif schema.family != schemas.DATACLASS or schema.hashing == "identity":
@@ -233,6 +238,13 @@ def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any])
         values = [_canonical(data[field]) for field, part in parts.items() if not part.is_added]
         return [*values, fields] if fields else values
     return {"class": name, "fields": fields}
+
+
+def _has_getter(form: classes.Form, field: str) -> bool:
+    """Return whether code gives a field its value; the stored one may then be a mere default."""
+    member = inspect.getattr_static(form.kind, form.own_name(field), None)
+    is_property = inspect.isdatadescriptor(member) and not inspect.ismemberdescriptor(member)
+    return is_property or inspect.isfunction(form.kind.__getattribute__)
 
 
 def _is_implied_instance(value: Any, part: schemas.Part) -> bool:
