@@ -54,6 +54,7 @@ ROWS = {
     # These two are in test_pydantic_defaults.py.
     "a field whose factory takes the other fields": [],
     "a field of a plain dataclass or a named tuple": [],
+    "a field of a dataclass that is a property": [],  # In test_descriptors.py.
     "a field or member is renamed": [
         "pydantic dataclass: a field is renamed",
         "Enum: a member is renamed",

@@ -52,6 +52,7 @@ class Form:
     Attributes:
         names: The stored names of its fields or members.
         defaults: The fields whose default is a constant, with that value.
+        descriptors: See `Schema.descriptors`.
         is_enum: A value that it cannot read is then a newer member, rather than malformed.
         schema: The schema of the class in this program, once `codec.own_schema` has made it.
         failures: The errors of the factories that raised while the schema was made, by field.
@@ -65,6 +66,7 @@ class Form:
         self.kind: Any = kind
         self.name = name
         self.names: list[str] = []
+        self.descriptors: frozenset[str] = frozenset()
         self.defaults: dict[str, Any] = {}
         self.schema: Schema | None = None
         self.failures: dict[str, str] = {}
@@ -467,6 +469,8 @@ class _Dataclass(Record):
             if field.name in self._slots or not hasattr(members.get(field.name), "__set__"):
                 factory = field.default_factory
                 self._add_field(field.name, field.default, None if factory is _MISSING else factory)
+            else:
+                self.descriptors |= {field.name}
         self._own_defaults = {self.own_name(key): value for key, value in self.defaults.items()}
 
     def _fields_of(self, value: Any) -> dict[str, Any]:

@@ -247,7 +247,9 @@ def own_schema(form: classes.Form) -> Schema:
                 own = getattr(form.kind.__hash__, "__wrapped__", form.kind.__hash__)
                 hashing = "" if own is None else "identity" if own is object.__hash__ else "value"
                 with localcontext(standard_types.DECIMAL_CONTEXT):  # As in a method.
-                    form.schema = Schema(form.family, form.parts(text), hashing=hashing)
+                    form.schema = Schema(
+                        form.family, form.parts(text), 0, hashing, form.descriptors
+                    )
         finally:
             applying.version = outer
     return form.schema

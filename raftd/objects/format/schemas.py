@@ -93,6 +93,8 @@ class Schema:
     Attributes:
         number: Counts the changes of a recorded schema, so that a late proposal undoes none.
         hashing: By what sets and keys tell its instances apart: identity or value; empty: no hash.
+        descriptors: The fields of a dataclass that are properties or the like when it is declared.
+            They are not parts, since their own code decides which attributes are stored.
         codec: Of a recorded one: `codec.text_of` and `codec.parse_text`, for the modules below it.
         cache: For values that are derived from it.
     """
@@ -101,6 +103,7 @@ class Schema:
     parts: dict[str, Part]
     number: int = 0
     hashing: str = ""
+    descriptors: frozenset[str] = frozenset()
     codec: Any = field(default=None, compare=False, repr=False)
     cache: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
 
@@ -130,8 +133,8 @@ class Schema:
             for part in set(self.parts.values())
         }
         parts = {name: written[part] for name, part in self.parts.items()}
-        hashing = [self.hashing] if self.hashing else []
-        return json.dumps([self.family, self.number, parts, *hashing], separators=(",", ":"))
+        rest = [self.hashing, *sorted(self.descriptors)] if self.hashing or self.descriptors else []
+        return json.dumps([self.family, self.number, parts, *rest], separators=(",", ":"))
 
     @classmethod
     def parse(cls, text: str, codec: Any = None) -> "Schema":
@@ -140,9 +143,9 @@ class Schema:
 
 
 @lru_cache(1024)
-def _parse(text: str) -> tuple[str, dict[str, Part], int, str]:
+def _parse(text: str) -> tuple[str, dict[str, Part], int, str, frozenset[str]]:
     """Parse a schema once, although each member announces it, and each change loads them all."""
-    family, number, given, *hashing = json.loads(text)
+    family, number, given, *rest = json.loads(text)
     usual = Part()
     parts = {name: usual if part == {} else _part(**part) for name, part in given.items()}
     if type(number) is not int or family not in {*RECORDS, ENUM, FLAG, HOOKS, OBJECT}:
@@ -151,7 +154,7 @@ def _parse(text: str) -> tuple[str, dict[str, Part], int, str]:
         values = [json.loads(each) for each in part.values()]
         if family == FLAG and not (values and type(values[0]) is int and values[0] > 0):
             raise ValueError(text)
-    return family, parts, number, "".join(hashing)
+    return family, parts, number, "".join(rest[:1]), frozenset(map(str, rest[1:]))
 
 
 def _part(aliases: Sequence[str] = (), **others: Any) -> Part:
@@ -203,7 +206,7 @@ def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> 
     if recorded is None:
         # Stored values may have any part that some member has.
         parts = {key: part for member in members for key, part in member.parts.items()}
-        result = Schema(members[0].family, parts, 1, members[0].hashing)
+        result = replace(members[0], parts=parts, number=1, cache={})
     else:
         parts = {key: _moved(key, part, members) for key, part in recorded.parts.items()}
         for key, part in members[0].parts.items() if members else ():
@@ -211,7 +214,7 @@ def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> 
                 parts[key] = part._replace(is_added=True, is_implied=True, written=None)
         if parts == recorded.parts:
             return None
-        result = Schema(recorded.family, parts, recorded.number + 1, recorded.hashing)
+        result = replace(recorded, parts=parts, number=recorded.number + 1, cache={})
     return None if any(conflict(name, result, member) for member in members) else result
 
 
@@ -259,6 +262,12 @@ def conflict(name: str, recorded: Schema, own: Schema, stored: Container[str] = 
         return (
             f"{name} has {change}, as by a change of frozen=, eq= or __eq__, so sets and keys would"
             f" differ between members; undo that, or {_REPLACE}"
+        )
+    if key := min(own.descriptors ^ recorded.descriptors, default=""):
+        return (
+            f"{name}.{key} is {'now' if key in own.descriptors else 'no longer'} a field with a"
+            " property or descriptor, so members would store it differently, or miss its stored"
+            f" value; undo that (a plain field can be checked in __setattr__), or {_REPLACE}"
         )
     if own.parts == recorded.parts:
         return _reordered(name, recorded, own)

@@ -1,0 +1,94 @@
+"""Fields of a dataclass whose values pass through a property or another descriptor."""
+
+from itertools import permutations, product
+
+from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Refused, Wrong
+
+_SOURCE = """
+import dataclasses, raftd
+
+class Checked:
+    def __init__(self, place): self.place = place
+    def __get__(self, peer, kind): return vars(peer).get(self.place, 80) if peer else 80
+    def __set__(self, peer, value): vars(peer)[self.place] = value
+
+def get(peer): return peer._port
+def put(peer, value): peer._port = value
+def lookup(peer, name):
+    value = object.__getattribute__(peer, name)
+    return abs(value) if name == "port" else value
+
+@raftd.storable
+@dataclasses.dataclass(unsafe_hash=True)
+class Peer:
+    host: str
+    {field}
+
+@raftd.storable
+@dataclasses.dataclass(frozen=True)
+class Link:
+    to: Peer
+
+def item(port):
+    peer = Peer("a", port)
+    return {place}
+
+class Root(raftd.Replicated):
+    def __init__(self): self.peers = raftd.ReplicatedSet()
+    @raftd.replicated
+    def add(self, port): return self.peers.add(item(port))
+    @raftd.replicated
+    def make(self): self.peer = Peer("a")
+"""
+_RELEASES = {
+    "no field": "",
+    "a plain field": "port: int = 80",
+    "a descriptor": "port: int = Checked('_port')",
+    "a renamed descriptor": "number: int = Checked('_number')",
+}
+_UNCHANGED = {
+    "a descriptor": _RELEASES["a descriptor"],
+    "a descriptor in place": "port: int = Checked('port')",
+    "a property": "port: int = property(get, put)",
+    "a later descriptor": "port: int = 80\nPeer.port = Checked('_port')",
+    "a later property": "port: int\nPeer.port = property(get, put)",
+    "a later property with a default": "port: int = 80\nPeer.port = property(get, put)",
+    "a converting getter": "port: int\nPeer.port = property(lambda peer: abs(peer._port), put)",
+    "a __getattribute__": "port: int = 80\n    __getattribute__ = lookup",
+}
+_PLACES = ["peer", "(1, peer)", "Link(peer)", "frozenset([peer])"]
+
+
+def trials():
+    for each in product(_UNCHANGED, _PLACES):
+        yield "an unchanged field behind {}, as {} in a set.".format(*each), run_unchanged, each
+    for each in permutations(_RELEASES, 2):
+        yield "descriptors: {} becomes {}.".format(*each), run_change, each
+
+
+def run_unchanged(field, place):
+    source = _SOURCE.format(field=_UNCHANGED[field], place=place)
+    cluster, added = Cluster(source, 3), []
+    first = cluster.nodes[0]
+    for ports in (80, 81, -82), (80, 81, -81, 82, -82, 83, 83):
+        for port in ports:
+            item = first.program.enter().item
+            if (item(port) in map(item, added)) == cluster.call(first, "add", port):
+                raise Wrong(f"unlike a plain set, for {port} after {added}")
+            added.append(port)
+        if cluster.cluster_version < CLUSTER_VERSION:
+            cluster.raise_version(CLUSTER_VERSION)
+        first.start(Program(source), first.checkpoint())
+
+
+def run_change(before, after):
+    old, new = (_SOURCE.format(field=_RELEASES[each], place="peer") for each in (before, after))
+    cluster = Cluster(old)
+    first = cluster.nodes[0]
+    try:
+        first.start(Program(new), first.checkpoint())
+    except Refused as error:
+        if "descriptor" not in before + after or "descriptor" not in str(error):
+            raise Wrong(f"refused: {error}") from None
+    else:
+        cluster.call(first, "make")
