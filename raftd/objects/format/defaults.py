@@ -15,8 +15,9 @@ from raftd.objects.format import classes, pydantic_fields
 from raftd.objects.format.codec import own_schema, parse_text, text_of
 from raftd.objects.format.features import applying
 from raftd.objects.format.instances import new_value
+from raftd.objects.format.namespaces import has_property
 from raftd.objects.format.placeholders import hand_over
-from raftd.objects.format.schemas import Part, Schema
+from raftd.objects.format.schemas import DATACLASS, Part, Schema
 
 _pending: Final[dict[int, dict[str, Any]]] = {}
 """By the id of a dataclass in its ``__init__``: the defaults to set before ``__post_init__``."""
@@ -140,6 +141,10 @@ def _wrap_constructor(form: classes.Record) -> None:
     kind = form.kind
     is_tuple = issubclass(kind, tuple)
     original = kind.__new__ if is_tuple else kind.__init__
+    for stored, default in form.defaults.items() if form.family == DATACLASS else ():
+        # It was assigned after the declaration, so the default is stored beside its attributes.
+        if has_property(kind, own := form.own_name(stored)):
+            form.class_defaults = form.class_defaults | {own: _ClassDefault(own, default)}
     if is_generated := classes.is_generated(original):
         _cover_class_defaults(form)
         if hasattr(kind, "__post_init__"):

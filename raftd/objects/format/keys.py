@@ -30,6 +30,7 @@ from raftd.objects.format.codec import (
 )
 from raftd.objects.format.features import OUTSIDE, applying, lacking, using
 from raftd.objects.format.instances import Stored
+from raftd.objects.format.namespaces import has_property
 from raftd.objects.format.notes import NAMES, VERSION
 from raftd.objects.format.placeholders import Unknown
 from raftd.objects.format.schemas import Schema
@@ -242,8 +243,7 @@ def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any])
 
 def _has_getter(form: classes.Form, field: str) -> bool:
     """Return whether code gives a field its value; the stored one may then be a mere default."""
-    member = inspect.getattr_static(form.kind, form.own_name(field), None)
-    is_property = inspect.isdatadescriptor(member) and not inspect.ismemberdescriptor(member)
+    is_property = has_property(form.kind, form.own_name(field))
     return is_property or inspect.isfunction(form.kind.__getattribute__)
 
 

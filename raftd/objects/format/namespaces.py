@@ -4,6 +4,7 @@ Python and raftd both cache values in a class at its first use. A loop over ``va
 raise RuntimeError, and on one member only.
 """
 
+import inspect
 from typing import Any
 
 
@@ -15,3 +16,9 @@ def defined_in(kind: type) -> dict[str, Any]:
 def members_of(kind: type) -> dict[str, Any]:
     """Return those too that it inherits and does not hide."""
     return {name: each for base in kind.__mro__[::-1] for name, each in defined_in(base).items()}
+
+
+def has_property(kind: type, name: str) -> bool:
+    """Return whether a descriptor other than a slot gets and sets an attribute."""
+    member = inspect.getattr_static(kind, name, None)
+    return inspect.isdatadescriptor(member) and not inspect.ismemberdescriptor(member)

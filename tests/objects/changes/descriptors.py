@@ -56,12 +56,18 @@ _UNCHANGED = {
     "a converting getter": "port: int\nPeer.port = property(lambda peer: abs(peer._port), put)",
     "a __getattribute__": "port: int = 80\n    __getattribute__ = lookup",
 }
+_CONSTRUCTORS = {
+    "a generated": "",
+    "its own": "def __init__(self, host, port): self.host, self.port = host, port\n    ",
+}
 _PLACES = ["peer", "(1, peer)", "Link(peer)", "frozenset([peer])"]
 
 
 def trials():
     for each in product(_UNCHANGED, _PLACES):
         yield "an unchanged field behind {}, as {} in a set.".format(*each), run_unchanged, each
+    for each in product(_UNCHANGED, _CONSTRUCTORS):
+        yield "a default of the host behind {}, with {} __init__.".format(*each), run_default, each
     for each in permutations(_RELEASES, 2):
         yield "descriptors: {} becomes {}.".format(*each), run_change, each
 
@@ -79,6 +85,15 @@ def run_unchanged(field, place):
         if cluster.cluster_version < CLUSTER_VERSION:
             cluster.raise_version(CLUSTER_VERSION)
         first.start(Program(source), first.checkpoint())
+
+
+def run_default(field, constructor):
+    source = _SOURCE.format(field=_CONSTRUCTORS[constructor] + _UNCHANGED[field], place="peer")
+    cluster = Cluster(source)
+    for port, node in enumerate(cluster.nodes):
+        node.start(Program(source.replace("80", "8080")), node.checkpoint())
+        cluster.record(node)
+        cluster.call(node, "add", port)
 
 
 def run_change(before, after):
