@@ -8,8 +8,10 @@ and behaves as before outside replicated methods.
 import copy
 import functools
 import inspect
+import itertools
 import threading
-from typing import Any, Final, cast
+from types import CellType, FunctionType
+from typing import Any, Final
 
 from raftd.objects.format import classes, pydantic_fields
 from raftd.objects.format.codec import own_schema, parse_text, text_of
@@ -20,7 +22,10 @@ from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.schemas import DATACLASS, Part, Schema
 
 _pending: Final[dict[int, dict[str, Any]]] = {}
-"""By the id of a dataclass in its ``__init__``: the defaults to set before ``__post_init__``."""
+"""By the id of a dataclass in its ``__init__``: the defaults to set before ``__post_init__``.
+
+Only those that `_with_defaults` cannot give it, since this overwrites the work of setters.
+"""
 
 _wrapping: Final = threading.Lock()
 """The nodes of one process share their classes."""
@@ -117,12 +122,54 @@ def _cover_class_defaults(form: classes.Record) -> None:
                 break
 
 
+def _assigned_fields(init: Any) -> list[str]:
+    """Return the field whose default or factory each cell of a generated ``__init__`` holds."""
+    return [
+        name.removeprefix("__dataclass_dflt_")[:-2]  # From Python 3.12 on.
+        if name.startswith("__dataclass_dflt_")
+        else name.removeprefix("_dflt_")
+        for name in init.__code__.co_freevars
+    ]
+
+
+def _with_defaults(init: Any, kind: Any, values: dict[str, Any]) -> Any:
+    """Copy a generated ``__init__`` and its decorators; move into it the defaults that it takes."""
+    if type(init) is not FunctionType or not values:
+        return init
+    cells, inner = list(init.__closure__ or ()), getattr(init, "__wrapped__", None)
+    for at, name in enumerate(_assigned_fields(init)):
+        try:
+            own = cells[at].cell_contents
+        except ValueError:  # A decorator has not set this variable.
+            continue
+        if inner is not None:
+            if own is inner:
+                cells[at] = CellType(_with_defaults(inner, kind, values))
+        elif name in values and own is kind.__dataclass_fields__[name].default:
+            cells[at] = CellType(values.pop(name))
+        elif name in values and own is kind.__dataclass_fields__[name].default_factory:
+            cells[at] = CellType(itertools.repeat(values.pop(name)).__next__)
+    made = FunctionType(init.__code__, init.__globals__, None, init.__defaults__, tuple(cells))
+    made.__kwdefaults__, made.__qualname__ = init.__kwdefaults__, init.__qualname__
+    return made
+
+
+def _prepare(form: classes.Record, init: Any, instance: Any, values: dict[str, Any]) -> Any:
+    """Return the generated ``__init__``, for an instance whose fields begin with these values."""
+    assigned = _assigned_fields(inspect.unwrap(init)) if values else []
+    for name in [name for name in values if name not in assigned]:
+        kind: Any = type(value := values.pop(name))
+        # The class would give a new one at each use, and a change in it would be lost.
+        has_identity = kind in classes.BY_TYPE and kind.__hash__ is object.__hash__
+        if name not in form.class_defaults or kind.__hash__ is None or has_identity:
+            object.__setattr__(instance, name, value)
+    _pending[id(instance)] = values
+    return _with_defaults(init, form.kind, values)
+
+
 def _assign_pending(instance: Any) -> None:
     for name, value in _pending.pop(id(instance), {}).items():
-        # The ``__init__`` of a base with slots assigns even a field that the class has.
-        in_class = name in cast(classes.Record, classes.BY_TYPE[type(instance)]).class_defaults
-        if not in_class or name in getattr(instance, "__dict__", ()):
-            object.__setattr__(instance, name, value)
+        object.__setattr__(instance, name, value)
 
 
 def _wrap_post_init(kind: Any) -> None:
@@ -166,9 +213,9 @@ def _wrap_constructor(form: classes.Record) -> None:
         kwargs |= {name: _value(defaults[name].default) for name in omitted}
         others = [name for name in defaults if not form.takes(name)]
         if is_generated:
-            _pending[id(first)] = {name: _value(defaults[name].default) for name in others}
+            values = {name: _value(defaults[name].default) for name in others}
             try:
-                return original(first, *args, **kwargs)
+                return _prepare(form, original, first, values)(first, *args, **kwargs)
             finally:
                 _assign_pending(first)
         result = original(first, *args, **kwargs)

@@ -62,6 +62,87 @@ _CONSTRUCTORS = {
 }
 _PLACES = ["peer", "(1, peer)", "Link(peer)", "frozenset([peer])"]
 
+_BACKED = """
+import dataclasses, functools, raftd
+
+def put(account, value):
+    if type(value) is int:
+        object.__setattr__(account, "_limit", {result})
+
+def hook(account, name, value):
+    object.__setattr__(account, name, value)
+    if name == "limit":
+        put(account, value)
+
+def traced(kind):
+    own = kind.__init__
+    kind.__init__ = functools.wraps(own)(lambda *args, **kwargs: own(*args, **kwargs))
+    return kind
+
+@raftd.storable
+{decorator}
+class Account:
+    _limit: int = dataclasses.field(init=False, {default})
+    limit: int = {setter}
+
+@raftd.storable
+class Savings(Account): pass
+
+def make(): return [kind(limit) for kind in (Account, Savings) for limit in (None, 1, 2, 500)]
+
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def open(self): self.accounts = make()
+"""
+_PROPERTY, _HOOK = "property(lambda account: account._limit, put)", "0\n    __setattr__ = hook"
+_SETTERS = {
+    "a property": ("@dataclasses.dataclass", _PROPERTY),
+    "a property of a frozen class": ("@dataclasses.dataclass(frozen=True)", _PROPERTY),
+    "a property in a decorated __init__": ("@traced\n@dataclasses.dataclass", _PROPERTY),
+    "__setattr__": ("@dataclasses.dataclass", _HOOK),
+    "__setattr__ with slots": ("@dataclasses.dataclass(slots=True)", _HOOK),
+}
+_DEFAULTS = "default=", "default_factory=lambda: "
+_RESULTS = "value", "value + account._limit"
+
+_LAZY = """
+import dataclasses, functools, raftd
+
+class Notes:
+    def __init__(self, items=()): self.items = list(items)
+    def append(self, item): self.items.append(item)
+    def __eq__(self, other): return self.items == other.items
+    __hash__ = object.__hash__
+
+raftd.storable(Notes, encode=lambda notes: notes.items, decode=Notes)
+
+def checked(kind):
+    @functools.wraps(kind.__init__)
+    def init(*args, _own=kind.__init__): _own(*args)
+    kind.__init__ = init
+    return kind
+
+@raftd.storable
+{decorator}
+class Account:
+    notes: object = dataclasses.field(init=False, {default})
+    def __post_init__(self):
+        if getattr(self, "notes", None) is None:
+            self.notes = {kind}()
+        self.notes.append("opened")
+
+def make(): return Account()
+
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def open(self): self.accounts = make()
+"""
+_DECORATORS = {
+    "plain": "@dataclasses.dataclass",
+    "slots": "@dataclasses.dataclass(slots=True)",
+    "a decorator without a closure": "@checked\n@dataclasses.dataclass",
+}
+
 
 def trials():
     for each in product(_UNCHANGED, _PLACES):
@@ -70,6 +151,10 @@ def trials():
         yield "a default of the host behind {}, with {} __init__.".format(*each), run_default, each
     for each in permutations(_RELEASES, 2):
         yield "descriptors: {} becomes {}.".format(*each), run_change, each
+    for each in product(_SETTERS, _DEFAULTS, _DEFAULTS, _RESULTS):
+        yield f"a backing field gets another default: {each}.", run_backed, each
+    for each in product(_DECORATORS, ("list", "Notes")):
+        yield f"a factory gives way to None: {each}.", run_lazy, each
 
 
 def run_unchanged(field, place):
@@ -107,3 +192,28 @@ def run_change(before, after):
             raise Wrong(f"refused: {error}") from None
     else:
         cluster.call(first, "make")
+
+
+def run_backed(setter, before, after, result):
+    decorator, field = _SETTERS[setter]
+    parts = {"decorator": decorator, "setter": field, "result": result}
+    old, new = (_BACKED.format(default=each, **parts) for each in (before + "1", after + "2"))
+    _upgrade_and_roll_back(old, new)
+
+
+def run_lazy(decorator, kind):
+    parts = {"decorator": _DECORATORS[decorator], "kind": kind}
+    defaults = f"default_factory=lambda: {kind}(['new'])", "default=None"
+    _upgrade_and_roll_back(*(_LAZY.format(default=each, **parts) for each in defaults))
+
+
+def _upgrade_and_roll_back(old, new):
+    cluster = Cluster(old)
+    for release in new, old:
+        for node in cluster.nodes:
+            node.start(Program(release), node.saved)
+            cluster.catch_up(node)
+            cluster.prepare(node)
+            cluster.call(node, "open")
+        if node.root.accounts != node.program.enter().make():
+            raise Wrong(f"a method makes {node.root.accounts}")
