@@ -14,7 +14,7 @@ from types import CellType, FunctionType
 from typing import Any, Final
 
 from raftd.objects.format import classes, pydantic_fields
-from raftd.objects.format.codec import own_schema, parse_text, text_of
+from raftd.objects.format.codec import own_schema, parse_text
 from raftd.objects.format.features import applying
 from raftd.objects.format.instances import new_value
 from raftd.objects.format.namespaces import has_property
@@ -83,12 +83,6 @@ def _default(kind: type, name: str) -> Any:
 
 def _value(text: str | None) -> Any:
     return hand_over(new_value(text, parse_text))
-
-
-def _has_own_default(form: classes.Form, instance: Any, name: str) -> bool:
-    """Return whether a field that is not an argument still has the value of its factory."""
-    own = own_schema(form).parts[form.stored_name(name)].default
-    return text_of(getattr(instance, name, None)) == (own and text_of(_value(own)))
 
 
 class _ClassDefault:
@@ -211,18 +205,13 @@ def _wrap_constructor(form: classes.Record) -> None:
         given = {*positional[: len(args)], *kwargs}
         omitted = [name for name in defaults if form.takes(name) and name not in given]
         kwargs |= {name: _value(defaults[name].default) for name in omitted}
-        others = [name for name in defaults if not form.takes(name)]
-        if is_generated:
-            values = {name: _value(defaults[name].default) for name in others}
-            try:
-                return _prepare(form, original, first, values)(first, *args, **kwargs)
-            finally:
-                _assign_pending(first)
-        result = original(first, *args, **kwargs)
-        for name in others:
-            if _has_own_default(form, first, name):
-                object.__setattr__(first, name, _value(defaults[name].default))
-        return result
+        if not is_generated:
+            return original(first, *args, **kwargs)
+        values = {k: _value(part.default) for k, part in defaults.items() if not form.takes(k)}
+        try:
+            return _prepare(form, original, first, values)(first, *args, **kwargs)
+        finally:
+            _assign_pending(first)
 
     setattr(kind, *(("__new__", staticmethod(construct)) if is_tuple else ("__init__", construct)))
 

@@ -102,6 +102,7 @@ _SETTERS = {
     "__setattr__": ("@dataclasses.dataclass", _HOOK),
     "__setattr__ with slots": ("@dataclasses.dataclass(slots=True)", _HOOK),
 }
+_OWN_INIT = "0\n    def __init__(self, limit): self._limit = limit"
 _DEFAULTS = "default=", "default_factory=lambda: "
 _RESULTS = "value", "value + account._limit"
 
@@ -153,6 +154,7 @@ def trials():
         yield "descriptors: {} becomes {}.".format(*each), run_change, each
     for each in product(_SETTERS, _DEFAULTS, _DEFAULTS, _RESULTS):
         yield f"a backing field gets another default: {each}.", run_backed, each
+    yield "its own __init__ assigns the value of a changed factory.", run_own_init, ()
     for each in product(_DECORATORS, ("list", "Notes")):
         yield f"a factory gives way to None: {each}.", run_lazy, each
 
@@ -199,6 +201,12 @@ def run_backed(setter, before, after, result):
     parts = {"decorator": decorator, "setter": field, "result": result}
     old, new = (_BACKED.format(default=each, **parts) for each in (before + "1", after + "2"))
     _upgrade_and_roll_back(old, new)
+
+
+def run_own_init():
+    parts = {"decorator": "@dataclasses.dataclass", "setter": _OWN_INIT, "result": "value"}
+    defaults = "default_factory=lambda: 1", "default_factory=lambda: 2"
+    _upgrade_and_roll_back(*(_BACKED.format(default=each, **parts) for each in defaults))
 
 
 def run_lazy(decorator, kind):
