@@ -17,7 +17,7 @@ from raftd.objects.calling.watch import Change, ChangesLost, Watch
 from raftd.objects.client import ObjectClient
 from raftd.objects.counter import ReplicatedCounter
 from raftd.objects.dict import ReplicatedDict
-from raftd.objects.format.classes import storable
+from raftd.objects.format.declaration import storable
 from raftd.objects.format.failures import MethodFailed
 from raftd.objects.object import Replicated
 from raftd.objects.queue import QueueEmpty, ReplicatedQueue

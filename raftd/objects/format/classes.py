@@ -10,17 +10,15 @@ import inspect
 import json
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property
 from types import MemberDescriptorType, MethodType
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final
 
 from raft._signature import signature_of
-from raftd.objects.format import pydantic_fields, schemas, standard_types
+from raftd.objects.format import pydantic_fields, schemas
 from raftd.objects.format.features import ProbeRefused, converting, probing_defaults, run_factory
 from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.schemas import Part, Schema
-
-T = TypeVar("T")
 
 FEATURE_PREFIX: Final = "class "
 FIELDS_SET: Final = "$set"
@@ -35,8 +33,7 @@ KEY_TYPES: Final = (tuple, list, dict, int, float, str, frozenset)
 BY_TYPE: Final[dict[type, "Form"]] = {}
 BY_NAME: Final[dict[str, "Form"]] = {}
 
-_EMPTY_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, int, float, bool)
-_OWN_FORMS: Final = (*_EMPTY_FACTORIES, type(None))
+EMPTY_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, int, float, bool)
 _MISSING: Final = dataclasses.MISSING
 
 _Hook = Callable[[Any], Any]
@@ -262,7 +259,7 @@ class Record(Form):
 
     def _add_field(self, own: str, default: Any, factory: Any = None) -> None:
         self.names.append(name := self.stored_name(own))
-        if any(factory is each for each in _EMPTY_FACTORIES):
+        if any(factory is each for each in EMPTY_FACTORIES):
             self.defaults[name] = factory()
         elif factory is not None:
             self._factories[name] = factory
@@ -435,7 +432,7 @@ def _constant_of(factory: Callable[[], Any]) -> Any:
     return _MISSING
 
 
-class _NamedTuple(Record):
+class NamedTuple(Record):
     family = schemas.TUPLE
     is_ordered = True
 
@@ -451,7 +448,7 @@ class _NamedTuple(Record):
         return tuple.__new__(kind, fields.values())
 
 
-class _Dataclass(Record):
+class Dataclass(Record):
     """Other attributes than fields are stored too, such as those of ``__post_init__``."""
 
     family = schemas.DATACLASS
@@ -553,145 +550,3 @@ class Model(Record):
             }
         )
         return instance
-
-
-@overload
-def storable(
-    kind: type[T],
-    /,
-    *,
-    name: str | None = None,
-    encode: Callable[[T], Any] | None = None,
-    decode: Callable[[Any], T] | None = None,
-    version: int = 1,
-    renamed: Mapping[str, str] | None = None,
-) -> type[T]: ...
-@overload
-def storable(
-    *,
-    name: str | None = None,
-    encode: Callable[[Any], Any] | None = None,
-    decode: Callable[[Any], Any] | None = None,
-    version: int = 1,
-    renamed: Mapping[str, str] | None = None,
-) -> Callable[[type[T]], type[T]]: ...
-def storable(
-    kind: Any = None,
-    /,
-    *,
-    name: Any = None,
-    encode: Any = None,
-    decode: Any = None,
-    version: int = 1,
-    renamed: Any = None,
-) -> Any:
-    """Declare that replicated objects may hold, take and return instances of a class.
-
-    ::
-
-        @raftd.storable
-        @dataclass
-        class Order: ...
-
-
-        raftd.storable(Fraction, encode=str, decode=Fraction)
-
-    An enum, a dataclass, a named tuple or a pydantic model needs nothing more; any other class
-    needs ``encode`` and ``decode``. Declare it in every process, before the node is started. A
-    subclass needs a declaration of its own.
-
-    Args:
-        name: Its name in stored data; by default that of the class, without its module. Give the
-            old one if you rename the class.
-        encode: Returns a storable value for an instance.
-        decode: Makes the instance from such a value. Both must do the same on every member.
-        version: Of these two functions. To change what they store, keep the declaration, and add
-            another one after it with the next version.
-        renamed: The stored names of fields or members that were renamed: ``{"new": "old"}``.
-
-    Raises:
-        TypeError: The class needs ``encode`` and ``decode``, or cannot be stored as a value.
-        ValueError: Another class has this name, or ``version`` or ``renamed`` does not fit it.
-    """
-    if kind is None:
-        return partial(
-            storable, name=name, encode=encode, decode=decode, version=version, renamed=renamed
-        )
-    if not isinstance(kind, type):
-        raise TypeError(f"raftd.storable takes a class, not {kind!r}")
-    if name is not None and not (isinstance(name, str) and name):
-        raise ValueError(f"the name of a storable class is a string, not {name!r}")
-    if version != 1 and kind in BY_TYPE:
-        name = name or BY_TYPE[kind].name
-    name = name or kind.__qualname__.rpartition("<locals>.")[2]
-    if hasattr(kind, "_raftd_marker"):
-        raise TypeError(f"{name} is a replicated class; it is stored in an attribute as it is")
-    if kind in _OWN_FORMS or kind in standard_types.BY_TYPE:
-        raise TypeError(f"{name} needs no declaration")
-    if encode is not None or decode is not None or version != 1:
-        form: Form = _hooks_of(kind, name, (encode, decode), version)
-    else:
-        form = _form_of(kind, name, _checked_names(renamed))
-    _check_renamed(form, renamed or {})
-    other = BY_NAME.get(form.name)
-    # A module may be loaded again, or be __main__ and be imported too. The newest class is made.
-    modules = {kind.__module__, other.kind.__module__ if other else kind.__module__}
-    if other and len(modules) > 1 and not modules & {"__main__", "__mp_main__"}:
-        raise ValueError(
-            f"a class of {other.kind.__module__} is stored as {form.name!r} already; give this one"
-            " another name with raftd.storable(name=...)"
-        )
-    BY_TYPE[kind] = BY_NAME[form.name] = form
-    return kind
-
-
-def _hooks_of(kind: type, name: str, hooks: tuple[Any, Any], version: int) -> Hooks:
-    if not all(map(callable, hooks)):
-        raise TypeError(f"{name} needs both encode= and decode=")
-    before = BY_TYPE.get(kind)
-    earlier = before.versions if isinstance(before, Hooks) and before.name == name else []
-    if type(version) is not int or not 1 <= version <= len(earlier) + 1:
-        raise ValueError(
-            f"the next version of {name} is {len(earlier) + 1}, not {version!r}; keep the"
-            " declarations of all earlier versions, because stored values need them"
-        )
-    return Hooks(kind, name, [*earlier[: version - 1], hooks])
-
-
-def _checked_names(renamed: Any) -> Mapping[str, str]:
-    names = {} if renamed is None else renamed
-    if isinstance(names, Mapping) and all(type(each) is str for each in (*names, *names.values())):
-        return names
-    raise ValueError(f'renamed= takes a dict such as {{"new": "old"}}, not {renamed!r}')
-
-
-def _check_renamed(form: Form, renamed: Mapping[str, str]) -> None:
-    kind = form.kind
-    lists = ("_fields", "model_fields", "__private_attributes__", "__dataclass_fields__")
-    own = {name for each in lists for name in getattr(kind, each, ())}
-    own |= {each.name for each in kind.__members__.values()} if form.is_enum else set()
-    for new, old in renamed.items():
-        is_mangled = form.is_attribute(old) and new[:1] == "_" and "__" in new
-        if isinstance(form, Hooks) or not (new in own or is_mangled):
-            raise ValueError(f"{form.name} has no field or member {new!r} that could be renamed")
-        if list(map(form.stored_name, {*own, *renamed})).count(old) > 1:
-            raise ValueError(f"{form.name} would store two fields or members as {old!r}")
-
-
-def _form_of(kind: type, name: str, renamed: Mapping[str, str]) -> Form:
-    if issubclass(kind, enum.Flag):
-        return Flag(kind, name, renamed)
-    if issubclass(kind, enum.Enum):
-        return Enum(kind, name, renamed)
-    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-        return _NamedTuple(kind, name, renamed)
-    if hasattr(kind, "__pydantic_fields_set__") and hasattr(kind, "model_fields"):
-        return Model(kind, name, renamed)
-    if dataclasses.is_dataclass(kind):
-        with suppress(TypeError):  # It is abstract, or extends a built-in type.
-            return _Dataclass(kind, name, renamed)
-    raise TypeError(
-        f"{name} is not an enum, a dataclass, a named tuple or a pydantic model; say how it is"
-        f" stored with raftd.storable({name}, encode=..., decode=...), or put @raftd.storable above"
-        " @dataclass"
-    )
