@@ -79,8 +79,11 @@ class Abilities:
     def _parse(self, data: bytes) -> _Parsed:
         """Parse a command. The node asks several questions about each, so the last one is kept."""
         if self._parsed is None or self._parsed.data is not data:
-            if self._parsed_initial is not None and self._parsed_initial.data is data:
-                return self._parsed_initial
+            if self._parsed_initial is not None:
+                if self._parsed_initial.data is data:
+                    return self._parsed_initial
+                if not self._state.unstored:
+                    self._parsed_initial = None  # It may be as large as an entry.
             if is_deeper(data, COMMAND_DEPTH_MAX):
                 raise RecursionError
             needs: set[Need] = set()
