@@ -394,13 +394,24 @@ class Record(Form):
     def _can_follow(self, name: str, text: _Text) -> bool:
         """Return whether `defaults` can give new instances another default than the class has."""
         if self.validates or is_generated(self.kind.__init__):
-            return True
+            return self.own_name(name) not in self.unused_defaults
         if not self.takes(own := self.own_name(name)):
             return False
         # Another default of the parameter may override that of the field, or stand for it.
         given = self.parameters[own].default
         default = self.defaults.get(name, given)
         return given is inspect.Parameter.empty or text(given) == text(default)
+
+    @cached_property
+    def unused_defaults(self) -> set[str]:
+        """The fields whose default an ``__init__`` that was generated for a base does not use."""
+        if not is_generated(self.kind.__init__):
+            return set()
+        for base in self.kind.__mro__:
+            if getattr(vars(base).get("__dataclass_params__"), "init", False):
+                fields = dataclasses.fields(self.kind)
+                return {field.name for field in fields if not _gives_default(base, field)}
+        return set()
 
     def takes(self, own: str) -> bool:
         """Return whether a constructor that is not pydantic's takes a field as a keyword."""
@@ -418,6 +429,15 @@ def is_generated(method: Any) -> bool:
     """Return whether ``dataclasses`` has written a method."""
     method = inspect.unwrap(method, stop=lambda each: not inspect.isfunction(each))
     return inspect.isfunction(method) and method.__code__.co_qualname.startswith("__create_fn__.")
+
+
+def _gives_default(base: Any, field: dataclasses.Field[Any]) -> bool:
+    """Return whether a field of a subclass has its default after the ``__init__`` of a base."""
+    known = base.__dataclass_fields__.get(field.name)
+    is_slot = inspect.ismemberdescriptor(inspect.getattr_static(base, field.name, None))
+    if known and (known.init or known.default_factory is not _MISSING or is_slot):
+        return known.default is field.default and known.default_factory is field.default_factory
+    return field.default_factory is _MISSING  # The class supplies a constant.
 
 
 def _or_none(value: Any) -> Any:

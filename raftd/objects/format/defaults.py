@@ -199,7 +199,11 @@ def _wrap_constructor(form: classes.Record) -> None:
         made = first if is_tuple else type(first)
         # A declared subclass has its own wrapper, and its fields are no arguments here.
         defaults = _in_effect(made) if classes.BY_TYPE.get(made) is form else {}
-        defaults = {name: part for name, part in defaults.items() if not part.is_indirect}
+        defaults = {
+            name: part
+            for name, part in defaults.items()
+            if not part.is_indirect and name not in form.unused_defaults
+        }
         if not defaults:
             return original(first, *args, **kwargs)
         given = {*positional[: len(args)], *kwargs}

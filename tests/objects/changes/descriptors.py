@@ -144,6 +144,23 @@ _DECORATORS = {
     "a decorator without a closure": "@checked\n@dataclasses.dataclass",
 }
 
+_INHERITED = """
+import dataclasses, raftd
+
+@dataclasses.dataclass(slots={slots})
+class Base:
+    limit: int = dataclasses.field(init={init}, {base}1)
+
+@raftd.storable
+@dataclasses.dataclass(init=False, slots={slots})
+class Account(Base):
+    limit: int = dataclasses.field(init={init}, {default})
+
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def open(self): self.account, self.limit = Account(), Account().limit
+"""
+
 
 def trials():
     for each in product(_UNCHANGED, _PLACES):
@@ -157,6 +174,8 @@ def trials():
     yield "its own __init__ assigns the value of a changed factory.", run_own_init, ()
     for each in product(_DECORATORS, ("list", "Notes")):
         yield f"a factory gives way to None: {each}.", run_lazy, each
+    for each in product((False, True), (False, True), _DEFAULTS, _DEFAULTS):
+        yield f"an inherited __init__ has another default: {each}.", run_inherited, each
 
 
 def run_unchanged(field, place):
@@ -213,6 +232,22 @@ def run_lazy(decorator, kind):
     parts = {"decorator": _DECORATORS[decorator], "kind": kind}
     defaults = f"default_factory=lambda: {kind}(['new'])", "default=None"
     _upgrade_and_roll_back(*(_LAZY.format(default=each, **parts) for each in defaults))
+
+
+def run_inherited(slots, init, base, default):
+    parts = {"slots": slots, "init": init, "base": base}
+    old, new = (_INHERITED.format(default=default + number, **parts) for number in "23")
+    cluster = Cluster(old)
+    try:
+        for release, node in product((new, old), cluster.nodes):
+            node.start(Program(release), node.checkpoint())
+            cluster.prepare(node)
+            cluster.call(node, "open")
+        if node.root.limit != node.program.enter().Account().limit:
+            raise Wrong(f"a method gets the limit {node.root.limit}")
+    except Refused as error:
+        if "keep that default" not in str(error):
+            raise Wrong(f"refused: {error}") from None
 
 
 def _upgrade_and_roll_back(old, new):
