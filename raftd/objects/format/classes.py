@@ -394,7 +394,7 @@ class Record(Form):
     def _can_follow(self, name: str, text: _Text) -> bool:
         """Return whether `defaults` can give new instances another default than the class has."""
         if self.validates or is_generated(self.kind.__init__):
-            return self.own_name(name) not in self.unused_defaults
+            return True
         if not self.takes(own := self.own_name(name)):
             return False
         # Another default of the parameter may override that of the field, or stand for it.
@@ -403,15 +403,14 @@ class Record(Form):
         return given is inspect.Parameter.empty or text(given) == text(default)
 
     @cached_property
-    def unused_defaults(self) -> set[str]:
-        """The fields whose default an ``__init__`` that was generated for a base does not use."""
-        if not is_generated(self.kind.__init__):
-            return set()
+    def assigned(self) -> dict[str, dataclasses.Field[Any]]:
+        """The fields that a generated ``__init__`` assigns; it may be that of a base."""
         for base in self.kind.__mro__:
             if getattr(vars(base).get("__dataclass_params__"), "init", False):
-                fields = dataclasses.fields(self.kind)
-                return {field.name for field in fields if not _gives_default(base, field)}
-        return set()
+                return {
+                    each.name: each for each in dataclasses.fields(base) if _assigns(base, each)
+                }
+        return {}
 
     def takes(self, own: str) -> bool:
         """Return whether a constructor that is not pydantic's takes a field as a keyword."""
@@ -431,13 +430,10 @@ def is_generated(method: Any) -> bool:
     return inspect.isfunction(method) and method.__code__.co_qualname.startswith("__create_fn__.")
 
 
-def _gives_default(base: Any, field: dataclasses.Field[Any]) -> bool:
-    """Return whether a field of a subclass has its default after the ``__init__`` of a base."""
-    known = base.__dataclass_fields__.get(field.name)
-    is_slot = inspect.ismemberdescriptor(inspect.getattr_static(base, field.name, None))
-    if known and (known.init or known.default_factory is not _MISSING or is_slot):
-        return known.default is field.default and known.default_factory is field.default_factory
-    return field.default_factory is _MISSING  # The class supplies a constant.
+def _assigns(kind: type, field: dataclasses.Field[Any]) -> bool:
+    """Return whether the ``__init__`` that is generated for a class assigns a field."""
+    is_slot = inspect.ismemberdescriptor(inspect.getattr_static(kind, field.name, None))
+    return field.init or field.default_factory is not _MISSING or is_slot
 
 
 def _or_none(value: Any) -> Any:
@@ -489,6 +485,20 @@ class Dataclass(Record):
             else:
                 self.descriptors |= {field.name}
         self._own_defaults = {self.own_name(key): value for key, value in self.defaults.items()}
+
+    def parts(self, text: _Text) -> dict[str, Part]:
+        """A field that is declared again still gets its default from an inherited ``__init__``."""
+        found = super().parts(text)
+        inherited = Record(self.kind, self.name, self._stored)
+        for name in self.names if is_generated(self.kind.__init__) else ():
+            field = self.kind.__dataclass_fields__[own := self.own_name(name)]
+            if (used := self.assigned.get(own, field)) is not field:
+                inherited._add_field(own, used.default, _or_none(used.default_factory))
+            elif own not in self.assigned and field.default is _MISSING:
+                found[name] = found[name]._replace(default=None)  # Nothing runs its factory.
+        for name, part in inherited.parts(text).items():
+            found[name] = found[name]._replace(default=part.default, is_indirect=part.is_indirect)
+        return found
 
     def _fields_of(self, value: Any) -> dict[str, Any]:
         attributes = vars(value).copy() if self.keeps_attributes else {}

@@ -126,7 +126,7 @@ def _assigned_fields(init: Any) -> list[str]:
     ]
 
 
-def _with_defaults(init: Any, kind: Any, values: dict[str, Any]) -> Any:
+def _with_defaults(init: Any, form: classes.Record, values: dict[str, Any]) -> Any:
     """Copy a generated ``__init__`` and its decorators; move into it the defaults that it takes."""
     if type(init) is not FunctionType or not values:
         return init
@@ -138,11 +138,12 @@ def _with_defaults(init: Any, kind: Any, values: dict[str, Any]) -> Any:
             continue
         if inner is not None:
             if own is inner:
-                cells[at] = CellType(_with_defaults(inner, kind, values))
-        elif name in values and own is kind.__dataclass_fields__[name].default:
-            cells[at] = CellType(values.pop(name))
-        elif name in values and own is kind.__dataclass_fields__[name].default_factory:
-            cells[at] = CellType(itertools.repeat(values.pop(name)).__next__)
+                cells[at] = CellType(_with_defaults(inner, form, values))
+        elif name in values and (field := form.assigned.get(name)):
+            if own is field.default:
+                cells[at] = CellType(values.pop(name))
+            elif own is field.default_factory:
+                cells[at] = CellType(itertools.repeat(values.pop(name)).__next__)
     made = FunctionType(init.__code__, init.__globals__, None, init.__defaults__, tuple(cells))
     made.__kwdefaults__, made.__qualname__ = init.__kwdefaults__, init.__qualname__
     return made
@@ -158,7 +159,7 @@ def _prepare(form: classes.Record, init: Any, instance: Any, values: dict[str, A
         if name not in form.class_defaults or kind.__hash__ is None or has_identity:
             object.__setattr__(instance, name, value)
     _pending[id(instance)] = values
-    return _with_defaults(init, form.kind, values)
+    return _with_defaults(init, form, values)
 
 
 def _assign_pending(instance: Any) -> None:
@@ -199,11 +200,7 @@ def _wrap_constructor(form: classes.Record) -> None:
         made = first if is_tuple else type(first)
         # A declared subclass has its own wrapper, and its fields are no arguments here.
         defaults = _in_effect(made) if classes.BY_TYPE.get(made) is form else {}
-        defaults = {
-            name: part
-            for name, part in defaults.items()
-            if not part.is_indirect and name not in form.unused_defaults
-        }
+        defaults = {name: part for name, part in defaults.items() if not part.is_indirect}
         if not defaults:
             return original(first, *args, **kwargs)
         given = {*positional[: len(args)], *kwargs}

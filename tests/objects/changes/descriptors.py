@@ -149,17 +149,21 @@ import dataclasses, raftd
 
 @dataclasses.dataclass(slots={slots})
 class Base:
-    limit: int = dataclasses.field(init={init}, {base}1)
+    limit: int = dataclasses.field(init={init}, {base})
 
 @raftd.storable
 @dataclasses.dataclass(init=False, slots={slots})
 class Account(Base):
     limit: int = dataclasses.field(init={init}, {default})
 
+def make(): return [Account().limit]
+
 class Root(raftd.Replicated):
     @raftd.replicated
-    def open(self): self.account, self.limit = Account(), Account().limit
+    def open(self): self.account, self.accounts = Account(), make()
 """
+_NUMBERS = ("12", "13"), ("11", "22"), ("12", "11"), ("13", "23")
+"""For two releases, the defaults of the base and of the subclass."""
 
 
 def trials():
@@ -174,7 +178,9 @@ def trials():
     yield "its own __init__ assigns the value of a changed factory.", run_own_init, ()
     for each in product(_DECORATORS, ("list", "Notes")):
         yield f"a factory gives way to None: {each}.", run_lazy, each
-    for each in product((False, True), (False, True), _DEFAULTS, _DEFAULTS):
+    for each in product((False, True), (False, True), _DEFAULTS, _DEFAULTS, _NUMBERS):
+        if each[:4] == (False, False, *_DEFAULTS) and each[4][0][0] != each[4][1][0]:
+            continue  # The field stays unset, and shows a changed constant of the base.
         yield f"an inherited __init__ has another default: {each}.", run_inherited, each
 
 
@@ -234,20 +240,10 @@ def run_lazy(decorator, kind):
     _upgrade_and_roll_back(*(_LAZY.format(default=each, **parts) for each in defaults))
 
 
-def run_inherited(slots, init, base, default):
-    parts = {"slots": slots, "init": init, "base": base}
-    old, new = (_INHERITED.format(default=default + number, **parts) for number in "23")
-    cluster = Cluster(old)
-    try:
-        for release, node in product((new, old), cluster.nodes):
-            node.start(Program(release), node.checkpoint())
-            cluster.prepare(node)
-            cluster.call(node, "open")
-        if node.root.limit != node.program.enter().Account().limit:
-            raise Wrong(f"a method gets the limit {node.root.limit}")
-    except Refused as error:
-        if "keep that default" not in str(error):
-            raise Wrong(f"refused: {error}") from None
+def run_inherited(slots, init, base, default, numbers):
+    parts = {"slots": slots, "init": init}
+    old, new = (_INHERITED.format(base=base + a, default=default + b, **parts) for a, b in numbers)
+    _upgrade_and_roll_back(old, new)
 
 
 def _upgrade_and_roll_back(old, new):
