@@ -496,6 +496,8 @@ class Dataclass(Record):
                 inherited._add_field(own, used.default, _or_none(used.default_factory))
             elif own not in self.assigned and field.default is _MISSING:
                 found[name] = found[name]._replace(default=None)  # Nothing runs its factory.
+            elif own not in self.assigned:
+                found[name] = found[name]._replace(is_class_value=True)
         for name, part in inherited.parts(text).items():
             found[name] = found[name]._replace(default=part.default, is_indirect=part.is_indirect)
         return found

@@ -153,10 +153,9 @@ def _prepare(form: classes.Record, init: Any, instance: Any, values: dict[str, A
     """Return the generated ``__init__``, for an instance whose fields begin with these values."""
     assigned = _assigned_fields(inspect.unwrap(init)) if values else []
     for name in [name for name in values if name not in assigned]:
-        kind: Any = type(value := values.pop(name))
-        # The class would give a new one at each use, and a change in it would be lost.
-        has_identity = kind in classes.BY_TYPE and kind.__hash__ is object.__hash__
-        if name not in form.class_defaults or kind.__hash__ is None or has_identity:
+        value, part = values.pop(name), _in_effect(form.kind)[name]
+        # The class would give a factory's value anew at each use, and lose a change in it.
+        if not (part.is_class_value and name in form.class_defaults):
             object.__setattr__(instance, name, value)
     _pending[id(instance)] = values
     return _with_defaults(init, form, values)

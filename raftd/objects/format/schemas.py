@@ -60,7 +60,7 @@ class Part(NamedTuple):
     aliases: tuple[str, ...] = ()  # Its other names on any node: aliases, or a field's new name.
     # The default that the keys of release 0.3.0 leave out, if pydantic converts it to `first`.
     written: str | None = None
-    is_class_value: bool = False  # Of an object's attribute: only the class has it.
+    is_class_value: bool = False  # Only the class has this attribute, or the field's default.
 
     @property
     def implied(self) -> str | None:

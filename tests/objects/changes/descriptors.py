@@ -117,6 +117,17 @@ class Notes:
 
 raftd.storable(Notes, encode=lambda notes: notes.items, decode=Notes)
 
+@raftd.storable
+@dataclasses.dataclass(frozen=True)
+class Frozen:
+    items: list = dataclasses.field(default_factory=list)
+    append = Notes.append
+
+class Hashed(Notes):
+    def __hash__(self): return 0
+
+raftd.storable(Hashed, encode=lambda notes: notes.items, decode=Hashed)
+
 def checked(kind):
     @functools.wraps(kind.__init__)
     def init(*args, _own=kind.__init__): _own(*args)
@@ -176,7 +187,7 @@ def trials():
     for each in product(_SETTERS, _DEFAULTS, _DEFAULTS, _RESULTS):
         yield f"a backing field gets another default: {each}.", run_backed, each
     yield "its own __init__ assigns the value of a changed factory.", run_own_init, ()
-    for each in product(_DECORATORS, ("list", "Notes")):
+    for each in product(_DECORATORS, ("list", "Notes", "Frozen", "Hashed")):
         yield f"a factory gives way to None: {each}.", run_lazy, each
     for each in product((False, True), (False, True), _DEFAULTS, _DEFAULTS, _NUMBERS):
         if each[:4] == (False, False, *_DEFAULTS) and each[4][0][0] != each[4][1][0]:
