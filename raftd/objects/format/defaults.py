@@ -127,7 +127,7 @@ def _assigned_fields(init: Any) -> list[str]:
 
 
 def _with_defaults(init: Any, form: classes.Record, values: dict[str, Any]) -> Any:
-    """Copy a generated ``__init__`` and its decorators; move into it the defaults that it takes."""
+    """Copy a constructor and its decorators; move into it the defaults that it takes."""
     if type(init) is not FunctionType or not values:
         return init
     cells, inner = list(init.__closure__ or ()), getattr(init, "__wrapped__", None)
@@ -139,18 +139,29 @@ def _with_defaults(init: Any, form: classes.Record, values: dict[str, Any]) -> A
         if inner is not None:
             if own is inner:
                 cells[at] = CellType(_with_defaults(inner, form, values))
-        elif name in values and (field := form.assigned.get(name)):
+        elif name in values and not form.takes(name) and (field := form.assigned.get(name)):
             if own is field.default:
                 cells[at] = CellType(values.pop(name))
             elif own is field.default_factory:
                 cells[at] = CellType(itertools.repeat(values.pop(name)).__next__)
     made = FunctionType(init.__code__, init.__globals__, None, init.__defaults__, tuple(cells))
-    made.__kwdefaults__, made.__qualname__ = init.__kwdefaults__, init.__qualname__
+    made.__kwdefaults__ = init.__kwdefaults__
+    functools.update_wrapper(made, init)  # A decorator may inspect it at each call.
+    if inner is None:
+        _move_arguments(made, values)
     return made
 
 
-def _prepare(form: classes.Record, init: Any, instance: Any, values: dict[str, Any]) -> Any:
-    """Return the generated ``__init__``, for an instance whose fields begin with these values."""
+def _move_arguments(init: FunctionType, values: dict[str, Any]) -> None:
+    """Make these values the defaults of a function's optional parameters."""
+    own, code = init.__defaults__ or (), init.__code__
+    names = code.co_varnames[code.co_argcount - len(own) : code.co_argcount]
+    init.__defaults__ = tuple(map(values.pop, names, own))
+    init.__kwdefaults__ = {k: values.pop(k, v) for k, v in (init.__kwdefaults__ or {}).items()}
+
+
+def _prepare(form: classes.Record, init: Any, instance: Any, values: dict[str, Any]) -> None:
+    """Move to an instance those of the defaults that a generated ``__init__`` does not assign."""
     assigned = _assigned_fields(inspect.unwrap(init)) if values else []
     for name in [name for name in values if name not in assigned]:
         value, part = values.pop(name), _in_effect(form.kind)[name]
@@ -158,7 +169,6 @@ def _prepare(form: classes.Record, init: Any, instance: Any, values: dict[str, A
         if not (part.is_class_value and name in form.class_defaults):
             object.__setattr__(instance, name, value)
     _pending[id(instance)] = values
-    return _with_defaults(init, form, values)
 
 
 def _assign_pending(instance: Any) -> None:
@@ -204,12 +214,18 @@ def _wrap_constructor(form: classes.Record) -> None:
             return original(first, *args, **kwargs)
         given = {*positional[: len(args)], *kwargs}
         omitted = [name for name in defaults if form.takes(name) and name not in given]
-        kwargs |= {name: _value(defaults[name].default) for name in omitted}
-        if not is_generated:
-            return original(first, *args, **kwargs)
-        values = {k: _value(part.default) for k, part in defaults.items() if not form.takes(k)}
+        arguments = {name: _value(defaults[name].default) for name in omitted}
+        hidden = [name for name in defaults if is_generated and not form.takes(name)]
+        values = {name: _value(defaults[name].default) for name in hidden}
         try:
-            return _prepare(form, original, first, values)(first, *args, **kwargs)
+            _prepare(form, original, first, values)
+            # A decorator may turn another keyword into an omitted argument, as for a former name.
+            if kwargs.keys() - form.parameters.keys():
+                values |= arguments
+                arguments = {}
+            init = _with_defaults(original, form, values)
+            arguments |= {name: values.pop(name) for name in omitted if name in values}
+            return init(first, *args, **kwargs, **arguments)
         finally:
             _assign_pending(first)
 

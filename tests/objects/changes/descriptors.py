@@ -176,6 +176,44 @@ class Root(raftd.Replicated):
 _NUMBERS = ("12", "13"), ("11", "22"), ("12", "11"), ("13", "23")
 """For two releases, the defaults of the base and of the subclass."""
 
+_WRAPPED = """
+import dataclasses, functools, inspect, raftd
+
+def renaming(own):
+    @functools.wraps(own)
+    def init(self, **kwargs):
+        return own(self, **({{"limit": kwargs.pop("cap")}} if "cap" in kwargs else {{}}), **kwargs)
+    return init
+
+def converting(own):
+    @functools.wraps(own)
+    def init(self, **kwargs):
+        known = inspect.signature(own).parameters
+        own(self, **{{k: known[k].annotation(v) if k in known else v for k, v in kwargs.items()}})
+    return init
+
+@raftd.storable
+@dataclasses.dataclass(kw_only={kw_only})
+class Account:
+    limit: int = dataclasses.field({default})
+    fee: int = {number}
+    {more}
+
+Account.__init__ = {wrapper}
+
+def make(): return [Account(), Account(cap=1), Account(cap=2), Account(fee="7")]
+
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def open(self): self.accounts = make()
+"""
+_WRAPPERS = "renaming(converting(Account.__init__))", "converting(renaming(Account.__init__))"
+_BODIES = {
+    "a hidden field": "rate: int = dataclasses.field(init=False, default_factory=lambda: {0})",
+    "its own": "def __init__(self, limit: int = {0}, fee: int = {0}):"
+    " self.limit, self.fee = limit, fee",
+}
+
 
 def trials():
     for each in product(_UNCHANGED, _PLACES):
@@ -193,6 +231,8 @@ def trials():
         if each[:4] == (False, False, *_DEFAULTS) and each[4][0][0] != each[4][1][0]:
             continue  # The field stays unset, and shows a changed constant of the base.
         yield f"an inherited __init__ has another default: {each}.", run_inherited, each
+    for each in product(_WRAPPERS, _BODIES, _DEFAULTS, (False, True)):
+        yield f"a decorator edits the arguments of __init__: {each}.", run_wrapped, each
 
 
 def run_unchanged(field, place):
@@ -254,6 +294,15 @@ def run_lazy(decorator, kind):
 def run_inherited(slots, init, base, default, numbers):
     parts = {"slots": slots, "init": init}
     old, new = (_INHERITED.format(base=base + a, default=default + b, **parts) for a, b in numbers)
+    _upgrade_and_roll_back(old, new)
+
+
+def run_wrapped(wrapper, body, default, kw_only):
+    parts = {"wrapper": wrapper, "kw_only": kw_only}
+    old, new = (
+        _WRAPPED.format(default=default + n, number=n, more=_BODIES[body].format(n), **parts)
+        for n in "12"
+    )
     _upgrade_and_roll_back(old, new)
 
 
