@@ -494,12 +494,12 @@ class Dataclass(Record):
             field = self.kind.__dataclass_fields__[own := self.own_name(name)]
             if (used := self.assigned.get(own, field)) is not field:
                 inherited._add_field(own, used.default, _or_none(used.default_factory))
-            elif own not in self.assigned and field.default is _MISSING:
-                found[name] = found[name]._replace(default=None)  # Nothing runs its factory.
-            elif own not in self.assigned:
+            elif own not in self.assigned and field.default is not _MISSING:
                 found[name] = found[name]._replace(is_class_value=True)
         for name, part in inherited.parts(text).items():
-            found[name] = found[name]._replace(default=part.default, is_indirect=part.is_indirect)
+            found[name] = found[name]._replace(
+                default=part.default, is_indirect=part.is_indirect, is_unstorable=part.is_unstorable
+            )
         return found
 
     def _fields_of(self, value: Any) -> dict[str, Any]:

@@ -162,9 +162,11 @@ def _move_arguments(init: FunctionType, values: dict[str, Any]) -> None:
 
 def _prepare(form: classes.Record, init: Any, instance: Any, values: dict[str, Any]) -> None:
     """Move to an instance those of the defaults that a generated ``__init__`` does not assign."""
-    assigned = _assigned_fields(inspect.unwrap(init)) if values else []
+    assigned = _assigned_fields(inspect.unwrap(init))
     for name in [name for name in values if name not in assigned]:
         value, part = values.pop(name), _in_effect(form.kind)[name]
+        if callable(form.kind.__dataclass_fields__[name].default_factory):
+            continue  # An inherited ``__init__`` leaves it unset.
         # The class would give a factory's value anew at each use, and lose a change in it.
         if not (part.is_class_value and name in form.class_defaults):
             object.__setattr__(instance, name, value)
@@ -218,7 +220,8 @@ def _wrap_constructor(form: classes.Record) -> None:
         hidden = [name for name in defaults if is_generated and not form.takes(name)]
         values = {name: _value(defaults[name].default) for name in hidden}
         try:
-            _prepare(form, original, first, values)
+            if values:
+                _prepare(form, original, first, values)
             # A decorator may turn another keyword into an omitted argument, as for a former name.
             if kwargs.keys() - form.parameters.keys():
                 values |= arguments

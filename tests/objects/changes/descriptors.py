@@ -231,6 +231,11 @@ def trials():
         if each[:4] == (False, False, *_DEFAULTS) and each[4][0][0] != each[4][1][0]:
             continue  # The field stays unset, and shows a changed constant of the base.
         yield f"an inherited __init__ has another default: {each}.", run_inherited, each
+    yield (
+        "an unused default cannot be stored.",
+        run_inherited,
+        (False, True, "default=", "default=1j * ", ("11", "21")),
+    )
     for each in product(_WRAPPERS, _BODIES, _DEFAULTS, (False, True)):
         yield f"a decorator edits the arguments of __init__: {each}.", run_wrapped, each
 
