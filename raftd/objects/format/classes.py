@@ -395,10 +395,11 @@ class Record(Form):
         """Return whether `defaults` can give new instances another default than the class has."""
         if self.validates or is_generated(self.kind.__init__):
             return True
-        if not self.takes(own := self.own_name(name)):
+        parameter = self.parameters.get(self.own_name(name))
+        if parameter is None or parameter.kind is parameter.POSITIONAL_ONLY:
             return False
         # Another default of the parameter may override that of the field, or stand for it.
-        given = self.parameters[own].default
+        given = parameter.default
         default = self.defaults.get(name, given)
         return given is inspect.Parameter.empty or text(given) == text(default)
 
@@ -414,8 +415,8 @@ class Record(Form):
 
     def takes(self, own: str) -> bool:
         """Return whether a constructor that is not pydantic's takes a field as a keyword."""
-        parameter = self.parameters.get(own)
-        return parameter is not None and parameter.kind is not parameter.POSITIONAL_ONLY
+        found = self.parameters.get(own)
+        return found is not None and found.kind in (found.POSITIONAL_OR_KEYWORD, found.KEYWORD_ONLY)
 
     @cached_property
     def parameters(self) -> dict[str, inspect.Parameter]:

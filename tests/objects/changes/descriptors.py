@@ -281,25 +281,25 @@ def run_backed(setter, before, after, result):
     decorator, field = _SETTERS[setter]
     parts = {"decorator": decorator, "setter": field, "result": result}
     old, new = (_BACKED.format(default=each, **parts) for each in (before + "1", after + "2"))
-    _upgrade_and_roll_back(old, new)
+    upgrade_and_roll_back(old, new)
 
 
 def run_own_init():
     parts = {"decorator": "@dataclasses.dataclass", "setter": _OWN_INIT, "result": "value"}
     defaults = "default_factory=lambda: 1", "default_factory=lambda: 2"
-    _upgrade_and_roll_back(*(_BACKED.format(default=each, **parts) for each in defaults))
+    upgrade_and_roll_back(*(_BACKED.format(default=each, **parts) for each in defaults))
 
 
 def run_lazy(decorator, kind):
     parts = {"decorator": _DECORATORS[decorator], "kind": kind}
     defaults = f"default_factory=lambda: {kind}(['new'])", "default=None"
-    _upgrade_and_roll_back(*(_LAZY.format(default=each, **parts) for each in defaults))
+    upgrade_and_roll_back(*(_LAZY.format(default=each, **parts) for each in defaults))
 
 
 def run_inherited(slots, init, base, default, numbers):
     parts = {"slots": slots, "init": init}
     old, new = (_INHERITED.format(base=base + a, default=default + b, **parts) for a, b in numbers)
-    _upgrade_and_roll_back(old, new)
+    upgrade_and_roll_back(old, new)
 
 
 def run_wrapped(wrapper, body, default, kw_only):
@@ -308,10 +308,10 @@ def run_wrapped(wrapper, body, default, kw_only):
         _WRAPPED.format(default=default + n, number=n, more=_BODIES[body].format(n), **parts)
         for n in "12"
     )
-    _upgrade_and_roll_back(old, new)
+    upgrade_and_roll_back(old, new)
 
 
-def _upgrade_and_roll_back(old, new):
+def upgrade_and_roll_back(old, new):
     cluster = Cluster(old)
     for release in new, old:
         for node in cluster.nodes:
