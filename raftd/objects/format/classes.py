@@ -373,6 +373,7 @@ class Record(Form):
                 is_indirect=self._is_indirect(name),
                 is_unstorable=has_value and default is None,
                 aliases=tuple({self.own_name(name)} - {name}),
+                must_be_passed=bool(default) and self.requires(self.own_name(name)),
             )
         return found
 
@@ -417,6 +418,12 @@ class Record(Form):
         """Return whether a constructor that is not pydantic's takes a field as a keyword."""
         found = self.parameters.get(own)
         return found is not None and found.kind in (found.POSITIONAL_OR_KEYWORD, found.KEYWORD_ONLY)
+
+    def requires(self, own: str) -> bool:
+        """Return whether the program's own constructor takes a field, and has no default for it."""
+        if self.validates or is_generated(self.kind.__init__):
+            return False
+        return self.takes(own) and self.parameters[own].default is inspect.Parameter.empty
 
     @cached_property
     def parameters(self) -> dict[str, inspect.Parameter]:

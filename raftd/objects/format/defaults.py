@@ -216,6 +216,8 @@ def _wrap_constructor(form: classes.Record) -> None:
             return original(first, *args, **kwargs)
         given = {*positional[: len(args)], *kwargs}
         omitted = [name for name in defaults if form.takes(name) and name not in given]
+        # The call must fail as it does on the members with the recorded class.
+        omitted = [k for k in omitted if not (defaults[k].must_be_passed and form.requires(k))]
         arguments = {name: _value(defaults[name].default) for name in omitted}
         hidden = [name for name in defaults if is_generated and not form.takes(name)]
         values = {name: _value(defaults[name].default) for name in hidden}

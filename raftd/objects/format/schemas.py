@@ -61,6 +61,7 @@ class Part(NamedTuple):
     # The default that the keys of release 0.3.0 leave out, if pydantic converts it to `first`.
     written: str | None = None
     is_class_value: bool = False  # Only the class has this attribute, or the field's default.
+    must_be_passed: bool = False  # The class's own constructor requires it, despite its default.
 
     @property
     def implied(self) -> str | None:
@@ -79,6 +80,7 @@ _DEFAULT: Final = (
     "is_unstorable",
     "is_fixed",
     "is_class_value",
+    "must_be_passed",
 )
 _default_in: Final = attrgetter(*_DEFAULT)
 

@@ -36,7 +36,7 @@ _CHANGES = (
     ("dataclass", "default_factory=lambda: 1", "default_factory=lambda: 2"),
     ("named tuple", "[1]", "[2]"),
 )
-_PARAMETERS = "*tags", "**tags", "tags={}", "*, tags={}, **more"
+_PARAMETERS = "tags", "*, tags", "tags, **more", "*tags", "**tags", "tags={}", "*, tags={}, **more"
 
 
 def trials():
