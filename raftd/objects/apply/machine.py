@@ -277,7 +277,9 @@ class ObjectMachine(StateMachine):
         features = features_at(context.settings.cluster_version)
         if is_repeated and features.digests_once:
             return b""
-        return portable(result) if features.portable_digest else result
+        if not features.portable_digest:
+            return result
+        return portable(result, names_failures=not features.equates_failures)
 
     def _raftd_remembered(self, context: ApplyContext, result: bytes) -> bytes:
         """Return the part of a long result to keep with its idempotency key."""

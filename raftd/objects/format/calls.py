@@ -308,11 +308,11 @@ def shortened(result: bytes) -> bytes:
     return json.dumps([text, name, 0, kind]).encode()
 
 
-def portable(result: bytes) -> bytes:
+def portable(result: bytes, *, names_failures: bool) -> bytes:
     """Return the part of a call's or a batch's result that members must agree on.
 
-    Of an exception that is the name of its class. Its text may differ between versions of Python,
-    and may show an address or the order of a set.
+    Of an exception that is at most the name of its class. Its text may differ between versions of
+    Python, and may show an address or the order of a set.
     """
     if b"}]" not in result:
         return result
@@ -321,7 +321,8 @@ def portable(result: bytes) -> bytes:
         # A class that overrides ``apply`` may return anything.
         with suppress(ValueError, TypeError, LookupError, AttributeError, RecursionError):
             if is_failure(line):
-                lines[number] = parse(line)[1].encode()
+                name = parse(line)[1].encode()
+                lines[number] = name if names_failures else b"raised"
             elif line.endswith(_TAGGED_END):
                 text, _, checksum, _ = parse(line)
                 lines[number] = b"%d %b" % (checksum, without_defaults(text.encode()))

@@ -38,6 +38,7 @@ class Features:
     ignores_caches: bool  # No row depends on the cached properties that reads have filled.
     reads_lazily: bool  # The keys and values of a large dict are read when they are used.
     shortens_failures: bool  # Only the class of an exception counts; see `batch.remembered`.
+    equates_failures: bool  # All exceptions have one digest: a release may raise another class.
     digests_once: bool  # A repeated result is not in the digest: some members may not have kept it.
     in_entry: bool  # False for a caller, a reader, and an object without a node.
 
@@ -57,6 +58,7 @@ _TYPES: Final = replace(
     ignores_caches=False,
     reads_lazily=False,
     shortens_failures=False,
+    equates_failures=False,
     digests_once=False,
 )
 
