@@ -60,6 +60,18 @@ def test_after_a_change_of_the_class(kind, change, in_batch):
     assert len(node.root.held) == 1
 
 
+def test_after_a_rollback_of_the_method():
+    root = "class Root(raftd.Replicated):\n @raftd.replicated(version={})\n def put(self, v): pass"
+    old, new = (f"import raftd\n{root.format(version)}" for version in (1, 2))
+    node, first = Cluster(new).nodes[0], _retries(1, "order")
+    first.version = 2
+    _send(node, first)
+    node.start(Program(old), node.checkpoint())
+    with pytest.raises(AdminError, match="another command") as raised:
+        _send(node, _retries(1, "order"))
+    assert "the program changed, that call may have been applied" in raised.value.hint
+
+
 @pytest.mark.parametrize("in_batch", [False, True])
 @pytest.mark.parametrize("cause", ["another command", "RecursionError"])
 @pytest.mark.parametrize("kind", kinds.RECORDS)

@@ -39,7 +39,7 @@ _REPEAT_SECONDS_MAX: Final = 0.8 * KEPT_MS / 1000
 """How long a call with an unknown outcome is repeated: a busy cluster may forget its key later."""
 
 _REPETITION_HINT: Final = (
-    "if this repeats a call from before an argument or its class changed, that call may have been"
+    "if this repeats a call from before an argument or the program changed, that call may have been"
     " applied; read the object before you use a new idempotency key"
 )
 
