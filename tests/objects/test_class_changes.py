@@ -311,7 +311,7 @@ def earn_and_spend(cluster, unit):
 
 @pytest.mark.parametrize("change", [{"encode": "[*money, 0]"}, {"decode": "data['cents']"}])
 def test_changed_hooks_are_refused_although_their_values_are_deleted(change):
-    with pytest.raises(Refused, match=r"of Money have changed.*stored last.*version=2"):
+    with pytest.raises(Refused, match=r"of Money (have changed|raises).*stored last.*version=2"):
         deploy(earn_and_spend(Cluster(money()), "EUR"), money(**change))
 
 

@@ -503,20 +503,25 @@ def _test_for(default: str | None) -> Callable[[Any], bool]:
 
 def _reproduce(form: classes.Hooks, data: bytes, version: int, where: str) -> str:
     """Return why the hooks no longer give the data that they have read; else empty."""
+    advice = (
+        "make them store the former data, without any new attribute, and declare the new ones after"
+        f" them with raftd.storable(version={len(form.versions) + 1})"
+    )
     try:
+        before = text_of(decode(data))  # It runs the hooks of inner values.
         again = text_of(form.write(form.read(decode(data), version), version))
     except classes.HOST_FAULTS:
         raise
     except Exception as error:
-        again = repr(error)
-    before = text_of(decode(data))
+        return (
+            f"encode= or decode= of {form.name} raises {error!r:.200} on {data.decode():.200}"
+            f" {where}; set up all that they need before start(); if they have changed, {advice}"
+        )
     # Unchanged hooks may write the items of a set, which each process orders differently.
     if Counter(again) != Counter(before):
         return (
             f"encode= and decode= of {form.name} have changed: they turn {before:.200}"
-            f" {where} into {again or 'no value':.200}; make them store the former data,"
-            " without any new attribute, and declare the new ones after them with"
-            f" raftd.storable(version={len(form.versions) + 1})"
+            f" {where} into {again or 'no value':.200}; {advice}"
         )
     return ""
 
