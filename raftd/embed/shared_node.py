@@ -18,7 +18,10 @@ from raftd.embed.node_thread import DaemonThread, ends_within
 from raftd.embed.options import NodeOptions
 from raftd.embed.term import Term
 from raftd.objects import ObjectClient, Replicated
+from raftd.objects.apply.recording import probe_defaults
 from raftd.objects.calling.local import clone, place_of
+from raftd.objects.client import check_classes
+from raftd.objects.format import classes
 from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.state.link import CALL_TIMEOUT
 from raftd.storage.data_dir import DirectoryLock
@@ -97,9 +100,11 @@ class SharedNode(ClientMethods):
         self._objects = ObjectClient(path, call_timeout=call_timeout)
         machines = {"": state_machine, **objects}
         self._classes = [type(machine) for machine in machines.values()]
-        for name, machine in machines.items():
-            if isinstance(machine, Replicated):
-                self._objects.connect(machine, name)
+        self._proxies = [
+            self._objects.connect(machine, name)
+            for name, machine in machines.items()
+            if isinstance(machine, Replicated)
+        ]
         self._objects._expects_node = False
         self.client = self._objects.admin
         self._log = new_log(node=id)
@@ -160,6 +165,7 @@ class SharedNode(ClientMethods):
 
         Raises:
             RuntimeError: This is uWSGI's process before it forks the workers.
+            CannotApply: A declared class has a change that is refused.
             Exception: As `Node.start`, if this process is the one that tries.
         """
         host.notice_fork()
@@ -189,6 +195,9 @@ class SharedNode(ClientMethods):
             # An interrupt of the check would leave the directory locked, for all processes.
             self._try_to_host(partial(run_uninterrupted, self._check_unlocked))
             self._warn_of_older_code()
+        if not self._hosting and self._proxies and classes.BY_NAME:
+            probe_defaults()
+            check_classes(self._proxies)  # After a reload, the host has the former ones.
         self._standby = standby = DaemonThread(partial(self._stand_by, stopping), "raftd standby")
         start_thread(standby)
         host.at_exit[self] = self.close

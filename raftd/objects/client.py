@@ -3,24 +3,27 @@
 import asyncio
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final, Self, TypeVar
 
 from raftd.objects.apply.machine import machine_of
 from raftd.objects.apply.queries import ASK_AGAIN, CHUNK, READ
-from raftd.objects.calling.local import capture
+from raftd.objects.calling.local import capture, place_of
 from raftd.objects.calling.methods import check_timeout
 from raftd.objects.calling.node_client import NodeClient
 from raftd.objects.calling.retries import Retries, Steps, result_of, send_call
+from raftd.objects.format import classes
 from raftd.objects.format.batch import EMPTY_BATCH
 from raftd.objects.format.calls import ObjectCall, checksum_in, outcome, schemas_id_in
 from raftd.objects.format.codec import parse_text, text_of
 from raftd.objects.format.features import ROWS_VERSION, features_at
-from raftd.objects.format.schemas import Schema, for_new_instances
+from raftd.objects.format.schemas import Schema, conflict, for_new_instances
 from raftd.objects.proxy import RemoteRoute, make_proxies
 from raftd.objects.state.base import Stateful
 from raftd.objects.state.link import CALL_TIMEOUT, Pause
 from raftd.objects.state.runner import NODE, SCHEMAS
+from raftd.state_machine.interface import CannotApply
 from raftwire import AsyncClient, Client, admin
 from raftwire.errors import AdminError, Code
 from raftwire.steps import run_steps, run_steps_async
@@ -29,6 +32,9 @@ R = TypeVar("R", bound=Stateful)
 
 _POLL_SECONDS: Final = 0.05
 """Polling interval of a client that waits for a change."""
+
+_CHECK_SECONDS: Final = 1.0
+"""How long a starting `SharedNode` waits for the schemas; after that its first use fetches them."""
 
 _Step = admin.Call[Any] | float
 """A request, or seconds to wait."""
@@ -120,6 +126,22 @@ class ObjectClient:
         await self._asynchronous.aclose()
 
 
+def check_classes(proxies: Iterable[Stateful]) -> None:
+    """Hold the classes of this process to the recorded schemas, as a starting node does.
+
+    Raises:
+        CannotApply: One has a change that is refused. Calls and reads then raise it too.
+    """
+    links = [place_of(each).state.link for each in proxies]
+    own = [link for link in links if isinstance(link, _ClientLink)]
+    for link in own:
+        link.must_check = True
+    with suppress(AdminError):
+        for link in own:
+            retries = Retries(ObjectCall(SCHEMAS, "", (), {}), _CHECK_SECONDS)
+            run_steps(link.check_classes(retries), link._perform_step)
+
+
 class _ClientLink(RemoteRoute):
     def __init__(self, client: ObjectClient, name: str) -> None:
         super().__init__()
@@ -129,6 +151,7 @@ class _ClientLink(RemoteRoute):
         self._node_id = self._cluster_version = 0  # Known from the first call on.
         self._seen: tuple[int, ...] = ()  # See `Command.seen`.
         self._schemas: tuple[str, _Schemas] = "", {}  # The last that were fetched, and their id.
+        self.must_check = False  # See `check_classes`.
 
     @property
     def closed(self) -> bool:
@@ -153,6 +176,19 @@ class _ClientLink(RemoteRoute):
             raise AdminError(Code.CANCELLED, "the client is closed")
         return call.for_machine(self._name).returning(lambda reply: reply)
 
+    def check_classes(self, retries: Retries) -> Steps[None]:
+        try:
+            _, recorded = yield from self._fetch_schemas(False, retries)
+        except AttributeError:
+            recorded = {}  # A node of 0.3.0 has none.
+        for name, schema in recorded.items():
+            form = classes.BY_NAME.get(name)
+            if form and form.schema and (why := conflict(name, schema, form.schema)):
+                raise CannotApply(
+                    f"this program cannot serve {self._name}: {why}; nothing was changed"
+                )
+        self.must_check = False
+
     # --- calls --------------------------------------------------------------------------------
 
     def invoke(self, call: ObjectCall) -> Any:
@@ -172,6 +208,8 @@ class _ClientLink(RemoteRoute):
                 yield from self.back_off(retries, error)
 
     def prepare_call(self, retries: Retries) -> Steps[int]:
+        if self.must_check:
+            yield from self.check_classes(retries)
         call, known = retries.call, features_at(self._cluster_version)
         is_outdated = (call.has_escapes and not known.utf8_text) or (
             call.has_notes and not known.records_schemas
@@ -230,6 +268,8 @@ class _ClientLink(RemoteRoute):
     def _attempt_read(
         self, call: ObjectCall, fresh: bool, retries: Retries
     ) -> Steps[tuple[bytes, _Schemas]]:
+        if self.must_check:
+            yield from self.check_classes(retries)
         answer = yield from self._ask(call, fresh, retries)
         # Stored values come with all fields, so one that lacks some was made by the read.
         return answer, for_new_instances((yield from self._schemas_for(answer, retries)))
@@ -242,13 +282,15 @@ class _ClientLink(RemoteRoute):
         # A stale read needs no quorum, but may reach a member that lags.
         for fresh in (False, True):
             if known != wanted:
-                call = ObjectCall(SCHEMAS, "", (), {})
-                known, texts = outcome((yield from self._ask(call, fresh, retries)))
-                schemas = {
-                    k: Schema.parse(text, (text_of, parse_text)) for k, text in texts.items()
-                }
-                self._schemas = known, schemas
+                known, schemas = yield from self._fetch_schemas(fresh, retries)
         return schemas
+
+    def _fetch_schemas(self, fresh: bool, retries: Retries) -> Steps[tuple[str, _Schemas]]:
+        answer = yield from self._ask(ObjectCall(SCHEMAS, "", (), {}), fresh, retries)
+        known, texts = outcome(answer)
+        schemas = {name: Schema.parse(text, (text_of, parse_text)) for name, text in texts.items()}
+        self._schemas = known, schemas
+        return known, schemas
 
     def _ask(self, call: ObjectCall, fresh: bool, retries: Retries) -> Steps[bytes]:
         """Make one attempt at a read, whose answer comes in chunks if it is long."""

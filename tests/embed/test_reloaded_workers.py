@@ -1,0 +1,87 @@
+"""A worker of a SharedNode has other classes than the process that still runs the node."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from raftctl.ports import free_port
+from tests.harness.processes import environment
+
+_WORKER = """
+import asyncio, dataclasses, sys, raftd
+
+Job = raftd.storable(dataclasses.make_dataclass("Job", {fields}), renamed={renamed})
+jobs = raftd.ReplicatedDict()
+node = raftd.SharedNode(
+    1, data_dir="data", objects={{"jobs": jobs}}, election_timeout=0.2, heartbeat=0.02, **{where}
+)
+for line in sys.stdin:
+    try:
+        print(eval(line), flush=True)
+    except Exception as error:
+        print(repr(error), flush=True)
+"""
+_USES = "jobs.set('a', Job('x'))", "jobs['a']", "asyncio.run(jobs.set.aio('a', Job('x')))"
+
+
+@pytest.fixture
+def worker(tmp_path_factory):
+    folder, address = tmp_path_factory.mktemp("w"), f"127.0.0.1:{free_port()}"
+
+    def start(fields, renamed=None, joins=False):
+        where = {"join": [address], "listen": address} if joins else {"peers": {1: address}}
+        source = _WORKER.format(fields=fields, renamed=renamed, where=where)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        process = subprocess.Popen(
+            [sys.executable, "-c", source], cwd=folder, env=environment(), **pipes
+        )
+        stack.enter_context(process)
+        stack.callback(process.kill)
+
+        def evaluate(expression):
+            print(expression, file=process.stdin, flush=True)
+            return process.stdout.readline().strip()
+
+        return evaluate
+
+    with ExitStack() as stack:
+        yield start
+
+
+@pytest.fixture
+def host(worker):
+    host = worker(["name"])
+    assert host("node.start(), jobs.set('a', Job('tea')), node.is_host") == "(None, None, True)"
+    return host
+
+
+@pytest.mark.parametrize("joins", [False, True])
+def test_a_refused_change_neither_reads_nor_writes(worker, host, joins):
+    renamed = worker(["title"], joins=joins)
+    # A loaded machine may take longer to answer than start() waits.
+    renamed("setattr(raftd.objects.client, '_CHECK_SECONDS', 30)")
+    for expression in ("node.start()", *_USES):
+        answer = renamed(expression)
+        assert answer.startswith("CannotApply"), expression
+        assert "renamed={'title': 'name'}" in answer
+    assert host("jobs['a']") == "Job(name='tea')"
+
+
+def test_it_is_refused_at_its_first_use_if_the_node_does_not_answer_in_time(worker, host):
+    renamed, pid = worker(["title"]), int(host("__import__('os').getpid()"))
+    os.kill(pid, signal.SIGSTOP)
+    os.waitpid(pid, os.WUNTRACED)
+    assert renamed("node.start()") == "None"
+    os.kill(pid, signal.SIGCONT)
+    assert [renamed(each).partition("(")[0] for each in _USES] == ["CannotApply"] * 3
+
+
+def test_a_safe_change_serves_at_once(worker, host):
+    renamed = worker(["title"], {"title": "name"})
+    assert renamed("node.start(), jobs['a'], node.is_host") == "(None, Job(title='tea'), False)"
+    renamed("jobs.set('a', Job('milk'))")
+    assert host("jobs['a']") == "Job(name='milk')"
