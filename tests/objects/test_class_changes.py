@@ -21,7 +21,8 @@ import pytest
 import raftd
 from raftd.objects.format import classes, schemas
 from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
-from raftd.objects.format.codec import encode, without_notes
+from raftd.objects.format.codec import encode
+from raftd.objects.format.encoded import without_notes
 from raftd.objects.state.lazy import LAZY_ITEMS_LEAST
 from raftd.state_machine.hosted import ApplyOutcome
 from tests.objects.changes import kinds, places, reach

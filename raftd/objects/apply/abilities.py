@@ -21,7 +21,8 @@ from raftd.objects.format.calls import (
     join,
     parse_command,
 )
-from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable, decode_given, is_typed
+from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable, decode_given
+from raftd.objects.format.encoded import is_typed
 from raftd.objects.format.features import (
     ROWS_VERSION,
     SCHEMAS_VERSION,

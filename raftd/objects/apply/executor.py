@@ -40,7 +40,8 @@ from raftd.objects.format.calls import (
     success,
     with_checksum,
 )
-from raftd.objects.format.codec import Unreadable, without_defaults
+from raftd.objects.format.codec import Unreadable
+from raftd.objects.format.encoded import without_defaults
 from raftd.objects.format.features import applying, using, using_schemas
 from raftd.objects.state.publish import commit, show
 from raftd.objects.state.runner import run_call, run_once

@@ -15,15 +15,8 @@ from zlib import crc32
 from raftd.objects.apply.admission import require_parts
 from raftd.objects.apply.samples import EXACT_NOTE, store_samples
 from raftd.objects.format.calls import initialize_command, join
-from raftd.objects.format.codec import (
-    Need,
-    complete,
-    decode_given,
-    is_tagged,
-    is_typed,
-    without_defaults,
-    without_notes,
-)
+from raftd.objects.format.codec import Need, decode_given, is_tagged
+from raftd.objects.format.encoded import complete, is_typed, without_defaults, without_notes
 from raftd.objects.format.features import Features, applying
 from raftd.objects.format.notes import VERSION
 from raftd.objects.format.rows import with_present_defaults

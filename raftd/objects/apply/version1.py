@@ -13,7 +13,8 @@ from zlib import crc32
 
 from raftd.objects.calling.methods import BoundMethod
 from raftd.objects.format.calls import parse_command
-from raftd.objects.format.codec import decode, encode, is_typed
+from raftd.objects.format.codec import decode, encode
+from raftd.objects.format.encoded import is_typed
 from raftd.objects.format.features import applying
 from raftd.objects.format.tables import DICT, STAMP, Table
 from raftd.objects.state.base import VIEWS, Scope, Stateful, dict_of, layout

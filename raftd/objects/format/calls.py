@@ -26,15 +26,12 @@ from raftd.objects.format.codec import (
     decode_given,
     dump,
     encode,
-    has_notes,
     is_scalar,
     is_tagged,
-    is_typed,
     parse,
     parse_text,
-    without_defaults,
-    without_notes,
 )
+from raftd.objects.format.encoded import has_notes, is_typed, without_defaults, without_notes
 from raftd.objects.format.failures import describe, rebuild
 from raftd.objects.format.features import applying
 from raftd.objects.format.instances import new_value

@@ -19,7 +19,6 @@ else is refused. No name in the data is ever imported.
 
 import json
 import math
-import re
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
@@ -32,7 +31,7 @@ from raftd.objects.format import carried, classes, instances, log, placeholders,
 from raftd.objects.format.features import OUTSIDE, applying, converting, using, using_schemas
 from raftd.objects.format.instances import Stored
 from raftd.objects.format.nesting import parse_without_stack
-from raftd.objects.format.notes import CARRIED, EXACT, NAMES, VERSION
+from raftd.objects.format.notes import CARRIED, EXACT, VERSION
 from raftd.objects.format.placeholders import Unknown
 from raftd.objects.format.schemas import OPEN_MODEL, RECORDS, Schema, has_class
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet, in_order
@@ -51,13 +50,9 @@ last with a field or member, or with `classes.EXTRA` and a name that must not be
 
 NEEDS_SCHEMAS: Final[Need] = ("notes",)
 
-_TAG_BYTES: Final = b'"$raftd"'
+TAG_BYTES: Final = b'"$raftd"'
 CLASS_BYTES: Final = b'"$raftd":["class"'
-_DEFAULTS_BYTES: Final = b'"$raftd":["defaults"'
-_DEFAULTS_PART: Final = re.compile(rb',\{"\$raftd":\["defaults","(?:[^"\\]++|\\.)*+"\]\}')
-_NOTE_BYTES: Final = b'"$raftd.'
 EXACT_BYTES: Final = b',"%b":true' % EXACT.encode()
-_TYPED: Final = re.compile(rb'"\$raftd": ?\["(?!(?:dict|OrderedDict|Counter|defaultdict)")')
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _FACTORIES: Final[dict[str, Any]] = {
     factory.__name__: factory for factory in (int, float, str, bool, list, dict, Counter)
@@ -83,7 +78,7 @@ class Unstorable(TypeError):
 
 
 class Unreadable(ValueError):
-    """This member's ``decode`` or hash of a class fails on a value of a command."""
+    """This member's hook or hash of a class fails on a value of a command."""
 
 
 class ItemView:
@@ -150,7 +145,7 @@ def encode_result(value: Any, where: str) -> bytes:
 def decode(data: bytes) -> Any:
     """Return the value that `encode` has converted to ``data``, however deep it is."""
     try:
-        if _TAG_BYTES not in data:
+        if TAG_BYTES not in data:
             return parse(data)
         return (_ORDERED if applying.version else _PLAIN).parse(data.decode())
     except RecursionError:
@@ -172,56 +167,6 @@ def decode_given(data: bytes, needs: set[Need], *, ordered: bool = False) -> Any
     if needs and not applying.features.typed_values:
         raise ValueError(needs)
     return value
-
-
-def is_typed(data: bytes) -> bool:
-    """Return whether JSON has a value that needs `Features.typed_values`."""
-    return _TAG_BYTES in data and _TYPED.search(data) is not None
-
-
-def without_defaults(data: bytes) -> bytes:
-    """Return JSON without the parts that members may write differently for the same value."""
-    if _TAG_BYTES not in data:
-        return data
-    if _DEFAULTS_BYTES in data:
-        data = _DEFAULTS_PART.sub(b"", data)
-    return data.replace(EXACT_BYTES, b"")  # A member that lacks the class cannot add it.
-
-
-def complete(row: bytes) -> bytes:
-    """Return stored JSON with all recorded fields, for a reader that has no schemas."""
-    if CLASS_BYTES not in row:
-        return row
-
-    def fill(found: dict[str, Any]) -> dict[str, Any]:
-        if TAG in found and found[TAG][0] == "class":
-            name, data, *rest = found[TAG][1]
-            if (schema := applying.schemas.get(name)) is not None:
-                defaults = read(rest[0][TAG][1]) if rest else {}
-                stored = Stored(name, data, instances.notes_in(found))
-                _, data, notes = instances.normalize(stored, defaults, schema, read)
-                return {TAG: ["class", [name, data]], **notes}
-        return found
-
-    read = json.JSONDecoder(object_hook=fill).decode
-    return dump(read(row.decode()), utf8=True)
-
-
-def has_notes(data: bytes) -> bool:
-    return _NOTE_BYTES in data
-
-
-def without_notes(data: bytes) -> bytes:
-    """Return JSON as it is sent below cluster version 4; the version of hooks must stay."""
-
-    def strip(found: dict[str, Any]) -> dict[str, Any]:
-        if TAG in found and found[TAG][0] == "defaults":
-            return _defaults_part(without_notes(found[TAG][1].encode()).decode())
-        return {k: v for k, v in found.items() if TAG not in found or k not in (NAMES, CARRIED)}
-
-    if not has_notes(data):
-        return data
-    return dump(json.loads(data, object_hook=strip), utf8=not data.isascii())
 
 
 def text_of(value: Any) -> str | None:
@@ -267,7 +212,7 @@ def parse(data: bytes) -> Any:
 
 def is_tagged(data: bytes) -> bool:
     """Return whether `decode` may differ from a plain JSON parser on ``data``."""
-    return data.find(_TAG_BYTES) >= 0  # `in` first tries it as an integer, which costs more.
+    return data.find(TAG_BYTES) >= 0  # `in` first tries it as an integer, which costs more.
 
 
 def is_storable(value: Any) -> bool:
@@ -461,7 +406,7 @@ class _Encoder:
             # Fields are no level of their own, as on the members that have the class.
             has_fields = schema is not None and schema.family in RECORDS and type(data) is dict
             data = self._dict(data) if has_fields else self.convert(data)
-            payload = [name, data, *map(_defaults_part, defaults)]
+            payload = [name, data, *map(defaults_part, defaults)]
             tagged = {TAG: ["class", payload], **value._raftd_notes}
             if not self._tries:
                 tagged.pop(EXACT, None)  # An instance would not get it either.
@@ -513,7 +458,7 @@ class _Encoder:
             for name in list(fields)
             if name in form.defaults and _is_default(data[name], fields[name], form.defaults[name])
         }
-        payload = [form.name, fields, *([_defaults_part(_dumps(defaults))] if defaults else [])]
+        payload = [form.name, fields, *([defaults_part(_dumps(defaults))] if defaults else [])]
         foreign = kept.values and sorted(kept.values.keys() - form.name_set)
         if not foreign or applying.features.in_entry:
             return {TAG: ["class", payload]}
@@ -540,7 +485,7 @@ class _Encoder:
         return left
 
 
-def _defaults_part(text: str) -> dict[str, Any]:
+def defaults_part(text: str) -> dict[str, Any]:
     """Return the fields with their default as one string, which a pattern can cut out."""
     return {TAG: ["defaults", text]}
 
@@ -647,6 +592,10 @@ class _Decoder:
             # A hook would make another value of a placeholder than other members get.
             is_hooked = schema is not None and isinstance(form, classes.Hooks)
             if form is not None and not (is_hooked and placeholders.find(data) is not None):
+                # The proposing node has tried an argument, and a call each value with this note.
+                is_proven = self._needs is not None or (applying.transaction and EXACT in found)
+                if is_hooked and is_proven:
+                    instances.try_encode(form, stored, text_of, self._value)
                 instance = self._read(form, stored, schema)
                 if schema is None and CARRIED in found and applying.compares_hooks:
                     carried.carry(instance, carried.Carried(self._value(found[CARRIED]), {}))
@@ -659,6 +608,8 @@ class _Decoder:
                 if not isinstance(form, classes.Hooks) or isinstance(error, ImportError):
                     raise
                 if not (applying.features.in_entry and applying.features.records_schemas):
+                    if isinstance(error, instances.EncodeFailed):
+                        raise Unreadable(error) from None
                     raise Unreadable(f"a decode= of {name} that can read it ({error!r})") from None
             elif isinstance(error, instances.Damaged):
                 return Unknown(payload, stored.notes, str(error))

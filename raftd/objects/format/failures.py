@@ -10,7 +10,8 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, cast
 
-from raftd.objects.format.codec import Unstorable, decode, encode, is_typed
+from raftd.objects.format.codec import Unstorable, decode, encode
+from raftd.objects.format.encoded import is_typed
 from raftd.objects.format.features import applying
 
 _FILE_NAMES: Final = ("filename", "filename2")

@@ -11,7 +11,7 @@ from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.format import carried, classes
-from raftd.objects.format.features import applying, using_schemas
+from raftd.objects.format.features import ProbeRefused, applying, probing_defaults, using_schemas
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.placeholders import Unknown, meaning
 from raftd.objects.format.schemas import FLAG, RECORDS, Schema, for_new_instances, has_class
@@ -309,6 +309,33 @@ def _read_by_hook(form: classes.Hooks, stored: Stored) -> Any:
             with suppress(KeyError):
                 form.read(_Popped(form.name, copy_of_data(stored.data)))
         raise
+
+
+class EncodeFailed(Exception):
+    """This member's ``encode`` fails on a value that another process has encoded."""
+
+
+def try_encode(form: classes.Form, stored: Stored, text: Text, parse: Parse) -> None:
+    """Raise `EncodeFailed` unless this member can store a value with hooks again.
+
+    Once a method has had the value, such a failure could not be told from the method's mistake.
+    """
+    assert isinstance(form, classes.Hooks)
+    version, refused = stored.notes.get(VERSION, 1), applying.refused_probes
+    # Hooks that use a replicated object may fail on all members.
+    with suppress(ProbeRefused), probing_defaults():
+        try:
+            data = parse(text(stored.data) or "")  # Either hook may change its argument.
+            instance = form.read(data, version)
+        except Exception:
+            return  # The real decoding follows, and reports it.
+        try:
+            form.write(instance, version)
+        except classes.HOST_FAULTS:
+            raise
+        except Exception as error:
+            if applying.refused_probes == refused:
+                raise EncodeFailed(f"an encode= of {form.name} that works ({error!r})") from None
 
 
 def copy_of_data(data: Any) -> Any:

@@ -26,8 +26,8 @@ from raftd.objects.format.codec import (
     parse,
     parse_text,
     text_of,
-    without_defaults,
 )
+from raftd.objects.format.encoded import without_defaults
 from raftd.objects.format.features import OUTSIDE, applying, lacking, using
 from raftd.objects.format.instances import Stored
 from raftd.objects.format.namespaces import has_property

@@ -11,7 +11,8 @@ from operator import length_hint
 from typing import Any, Final, Literal
 from weakref import WeakSet
 
-from raftd.objects.format.codec import CLASS_BYTES, TAG, complete, decode, encode
+from raftd.objects.format.codec import CLASS_BYTES, TAG, decode, encode
+from raftd.objects.format.encoded import complete
 from raftd.objects.format.features import using_schemas
 from raftd.objects.format.schemas import FLAG, RECORDS, Schema
 from raftd.objects.format.tables import DICT, STAMP, Table

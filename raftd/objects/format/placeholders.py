@@ -39,7 +39,8 @@ class Unknown:
         name = self._raftd_payload[0]
         if name in classes.BY_NAME:
             shown = str(self._raftd_payload[1])[:200]
-            lacking(f"a version of the class {name} that can read {shown}")
+            again = " and encode it" if isinstance(classes.BY_NAME[name], classes.Hooks) else ""
+            lacking(f"a version of the class {name} that can read {shown}{again}")
         lacking(f"the class {name}, declared with raftd.storable")
 
     __getattr__ = __setattr__ = __bool__ = __format__ = __iter__ = __len__ = _lack

@@ -8,12 +8,11 @@ from raftd.objects.format.codec import (
     CLASS_BYTES,
     EXACT_BYTES,
     Unstorable,
-    complete,
     decode,
     encode,
     is_scalar,
-    is_typed,
 )
+from raftd.objects.format.encoded import complete, is_typed
 from raftd.objects.format.features import applying, using, using_schemas
 from raftd.objects.format.nesting import nesting
 from raftd.objects.format.schemas import for_new_instances

@@ -112,12 +112,15 @@ class Cluster:
 
     def call(self, node, name, *args):
         """Return the result of a call, whose arguments were made by the node's program."""
+        return self.outcome(node, self.propose(node, self.command(node, name, *args)))
+
+    def command(self, node, name, *args):
         node.program.enter()
         path, _, method = name.rpartition(".")
         call = ObjectCall(MethodSpec(outcome, method, ""), path, args, {})
         if self.cluster_version < 4 and hasattr(call, "without_notes"):
             call = call.without_notes()
-        return self.outcome(node, self.propose(node, call.command(utf8=True)))
+        return call.command(utf8=True)
 
     def batch(self, node, name, arguments, key):
         """Return the encoded results of the calls that have run."""

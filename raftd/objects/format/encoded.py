@@ -1,0 +1,66 @@
+"""Inspects and edits the JSON of codec.py without running any code of the program."""
+
+import json
+import re
+from typing import Any, Final
+
+from raftd.objects.format import instances
+from raftd.objects.format.codec import CLASS_BYTES, EXACT_BYTES, TAG, TAG_BYTES, defaults_part, dump
+from raftd.objects.format.features import applying
+from raftd.objects.format.instances import Stored
+from raftd.objects.format.notes import CARRIED, NAMES
+
+_DEFAULTS_BYTES: Final = b'"$raftd":["defaults"'
+_DEFAULTS_PART: Final = re.compile(rb',\{"\$raftd":\["defaults","(?:[^"\\]++|\\.)*+"\]\}')
+_NOTE_BYTES: Final = b'"$raftd.'
+_TYPED: Final = re.compile(rb'"\$raftd": ?\["(?!(?:dict|OrderedDict|Counter|defaultdict)")')
+
+
+def is_typed(data: bytes) -> bool:
+    """Return whether JSON has a value that needs `Features.typed_values`."""
+    return TAG_BYTES in data and _TYPED.search(data) is not None
+
+
+def without_defaults(data: bytes) -> bytes:
+    """Return JSON without the parts that members may write differently for the same value."""
+    if TAG_BYTES not in data:
+        return data
+    if _DEFAULTS_BYTES in data:
+        data = _DEFAULTS_PART.sub(b"", data)
+    return data.replace(EXACT_BYTES, b"")  # A member that lacks the class cannot add it.
+
+
+def complete(row: bytes) -> bytes:
+    """Return stored JSON with all recorded fields, for a reader that has no schemas."""
+    if CLASS_BYTES not in row:
+        return row
+
+    def fill(found: dict[str, Any]) -> dict[str, Any]:
+        if TAG in found and found[TAG][0] == "class":
+            name, data, *rest = found[TAG][1]
+            if (schema := applying.schemas.get(name)) is not None:
+                defaults = read(rest[0][TAG][1]) if rest else {}
+                stored = Stored(name, data, instances.notes_in(found))
+                _, data, notes = instances.normalize(stored, defaults, schema, read)
+                return {TAG: ["class", [name, data]], **notes}
+        return found
+
+    read = json.JSONDecoder(object_hook=fill).decode
+    return dump(read(row.decode()), utf8=True)
+
+
+def has_notes(data: bytes) -> bool:
+    return _NOTE_BYTES in data
+
+
+def without_notes(data: bytes) -> bytes:
+    """Return JSON as it is sent below cluster version 4; the version of hooks must stay."""
+
+    def strip(found: dict[str, Any]) -> dict[str, Any]:
+        if TAG in found and found[TAG][0] == "defaults":
+            return defaults_part(without_notes(found[TAG][1].encode()).decode())
+        return {k: v for k, v in found.items() if TAG not in found or k not in (NAMES, CARRIED)}
+
+    if not has_notes(data):
+        return data
+    return dump(json.loads(data, object_hook=strip), utf8=not data.isascii())
