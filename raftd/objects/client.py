@@ -136,9 +136,11 @@ def check_classes(proxies: Iterable[Stateful]) -> None:
     own = [link for link in links if isinstance(link, _ClientLink)]
     for link in own:
         link.must_check = True
-    with suppress(AdminError):
-        for link in own:
-            retries = Retries(ObjectCall(SCHEMAS, "", (), {}), _CHECK_SECONDS)
+    retries = Retries(ObjectCall(SCHEMAS, "", (), {}), _CHECK_SECONDS)
+    for link in own:
+        if time.monotonic() >= retries.deadline:
+            break
+        with suppress(AdminError):  # The running node may lack a new object.
             run_steps(link.check_classes(retries), link._perform_step)
 
 

@@ -16,8 +16,9 @@ import asyncio, dataclasses, sys, raftd
 
 Job = raftd.storable(dataclasses.make_dataclass("Job", {fields}), renamed={renamed})
 jobs = raftd.ReplicatedDict()
+objects = {{name: raftd.ReplicatedDict() for name in {added}}} | {{"jobs": jobs}}
 node = raftd.SharedNode(
-    1, data_dir="data", objects={{"jobs": jobs}}, election_timeout=0.2, heartbeat=0.02, **{where}
+    1, data_dir="data", objects=objects, election_timeout=0.2, heartbeat=0.02, **{where}
 )
 for line in sys.stdin:
     try:
@@ -32,9 +33,9 @@ _USES = "jobs.set('a', Job('x'))", "jobs['a']", "asyncio.run(jobs.set.aio('a', J
 def worker(tmp_path_factory):
     folder, address = tmp_path_factory.mktemp("w"), f"127.0.0.1:{free_port()}"
 
-    def start(fields, renamed=None, joins=False):
+    def start(fields, renamed=None, joins=False, added=()):
         where = {"join": [address], "listen": address} if joins else {"peers": {1: address}}
-        source = _WORKER.format(fields=fields, renamed=renamed, where=where)
+        source = _WORKER.format(fields=fields, renamed=renamed, where=where, added=added)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         process = subprocess.Popen(
             [sys.executable, "-c", source], cwd=folder, env=environment(), **pipes
@@ -59,9 +60,9 @@ def host(worker):
     return host
 
 
-@pytest.mark.parametrize("joins", [False, True])
-def test_a_refused_change_neither_reads_nor_writes(worker, host, joins):
-    renamed = worker(["title"], joins=joins)
+@pytest.mark.parametrize("options", [{}, {"joins": True}, {"added": ["users"]}])
+def test_a_refused_change_neither_reads_nor_writes(worker, host, options):
+    renamed = worker(["title"], **options)
     # A loaded machine may take longer to answer than start() waits.
     renamed("setattr(raftd.objects.client, '_CHECK_SECONDS', 30)")
     for expression in ("node.start()", *_USES):
