@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.objects.changes import outages
+from raftd.objects.apply.queries import READ
+from tests.objects.changes import odd_hooks, outages
 from tests.objects.changes.cluster import Cluster, Program, Refused
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -71,10 +72,94 @@ class Root(raftd.Replicated):
 """
 
 
-def test_an_encode_that_fails_because_of_replicated_data_stops_no_member():
-    cluster = Cluster(_REGISTRY)
+@pytest.mark.parametrize("names", ["root.names", "vars(root)['names']"])
+def test_an_encode_that_fails_because_of_replicated_data_stops_no_member(names):
+    cluster = Cluster(_REGISTRY.replace("root.names", names))
     for method in "put", "forget":
         cluster.call(cluster.nodes[0], method)
     with pytest.raises(KeyError):
         cluster.call(cluster.nodes[0], "use")
     assert cluster.running() == cluster.nodes
+
+
+@pytest.mark.parametrize(
+    ("run", "arguments"), [pytest.param(*trial, id=name) for name, *trial in odd_hooks.trials()]
+)
+def test_trying_hooks_harms_neither_values_nor_members(run, arguments):
+    run(*arguments)
+
+
+_CARRYING = """
+import dataclasses, enum, raftd
+from collections import deque
+
+if is_new := {is_new}:
+    Level = raftd.storable(enum.Enum("Level", "LOW"))
+
+@raftd.storable
+@dataclasses.dataclass
+class Job:
+    if is_new:
+        level: object = None
+
+raftd.storable(deque, encode=lambda jobs: [job for job in jobs if [{use}]], decode=deque)
+
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def fill(self): self.jobs = deque([Job(Level.LOW)])
+    @raftd.replicated
+    def add(self): self.jobs.append(Job())
+"""
+
+
+@pytest.mark.parametrize("use", ["dataclasses.asdict(job)", "repr(vars(job))"])
+def test_the_trial_is_not_the_methods_use_of_a_carried_field(use):
+    cluster = Cluster(_CARRYING.format(is_new=True, use=use))
+    first, _, last = cluster.nodes
+    cluster.call(first, "fill")
+    last.start(Program(_CARRYING.format(is_new=False, use=use)), last.checkpoint())
+    cluster.call(first, "add")
+    assert last.is_up, last.failure
+
+
+_IN_REQUEST = """
+import contextvars, raftd
+from fractions import Fraction
+
+tenant = contextvars.ContextVar("tenant")
+
+def declare(): raftd.storable(Fraction, {hooks})
+
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def put(self, rate): self.rate = rate
+    @raftd.readonly
+    def show(self, rate): return str(rate)
+"""
+_ENCODE = "encode=lambda rate: tenant.get() and str(rate), decode=Fraction"
+_DECODE = "encode=str, decode=lambda text: tenant.get() and Fraction(text)"
+_IMPORT = (
+    "encode=lambda rate: str(rate) if tenant.get(0) else __import__('absent'), decode=Fraction"
+)
+
+
+@pytest.mark.parametrize("is_recorded", [True, False])
+@pytest.mark.parametrize("hooks", [_ENCODE, _DECODE, _IMPORT])
+def test_an_argument_whose_hook_works_only_for_its_caller_is_not_proposed(hooks, is_recorded):
+    cluster = Cluster(_IN_REQUEST.format(hooks=hooks) + "declare()" * is_recorded)
+    node = cluster.nodes[0]
+    module = node.program.enter()
+    module.declare()
+    module.tenant.set("a")
+    with pytest.raises(Refused, match="code= of Fraction"):
+        cluster.call(node, "put", module.Fraction(1, 3))
+
+
+def test_the_argument_of_a_read_needs_no_encode_on_the_node():
+    cluster = Cluster(_IN_REQUEST.format(hooks=_ENCODE) + "declare()")
+    node = cluster.nodes[0]
+    module = node.program.enter()
+    token = module.tenant.set("a")
+    request = READ + cluster.command(node, "show", module.Fraction(1, 3))
+    module.tenant.reset(token)
+    assert cluster.outcome(node, node.machine.query(None, request)) == "1/3"

@@ -6,8 +6,10 @@ A command that some member could not apply is refused before it is proposed.
 import json
 from collections.abc import Iterable
 from contextlib import suppress
+from contextvars import Context
+from dataclasses import replace
 from functools import cached_property
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftd.objects.apply import initial, recording
 from raftd.objects.calling.local import capture
@@ -24,9 +26,13 @@ from raftd.objects.format.calls import (
 from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable, decode_given
 from raftd.objects.format.encoded import is_typed
 from raftd.objects.format.features import (
+    OUTSIDE,
     ROWS_VERSION,
     SCHEMAS_VERSION,
     TYPES_VERSION,
+    applying,
+    features_at,
+    using,
     using_schemas,
 )
 from raftd.objects.format.nesting import is_deeper
@@ -37,6 +43,8 @@ from raftd.objects.state.base import is_built_in, layout
 from raftd.objects.state.runner import built_in_methods, describe_need, fits, is_gone
 from raftd.objects.state.state import State
 from raftd.state_machine.catalog import cached_by_features
+
+_PROPOSING: Final = replace(OUTSIDE, tries_encode=True)
 
 
 class _Parsed(NamedTuple):
@@ -88,9 +96,12 @@ class Abilities:
             if is_deeper(data, COMMAND_DEPTH_MAX):
                 raise RecursionError
             needs: set[Need] = set()
+            tries = features_at(self._state.machine.cluster_version).tries_encode
             try:
                 with using_schemas(self._state.schemas):
-                    command = parse_command(data, needs=needs)
+                    with using(_PROPOSING if tries else applying.features):
+                        # The members that apply it lack the caller's context variables.
+                        command = Context().run(parse_command, data, needs=needs)
                     if command.name == INITIALIZE and self._state.schemas:
                         command = command._replace(needs=self._needs_of_initial(command))
             except ValueError as error:

@@ -19,7 +19,7 @@ else is refused. No name in the data is ever imported.
 
 import json
 import math
-from collections import Counter, OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -147,7 +147,10 @@ def decode(data: bytes) -> Any:
     try:
         if TAG_BYTES not in data:
             return parse(data)
-        return (_ORDERED if applying.version else _PLAIN).parse(data.decode())
+        decoder = _ORDERED if applying.version else _PLAIN
+        if applying.transaction and data.find(EXACT_BYTES) >= 0:
+            return decoder.parse_and_try(data.decode())
+        return decoder.parse(data.decode())
     except RecursionError:
         return parse_without_stack(data, (_ORDERED if applying.version else _PLAIN).restore)
 
@@ -159,7 +162,7 @@ def decode_given(data: bytes, needs: set[Need], *, ordered: bool = False) -> Any
         ValueError: It is malformed, or has a type that the cluster version lacks.
     """
     try:
-        value = _Decoder(ordered, needs).parse(data.decode())
+        value = _Decoder(ordered, needs).parse_and_try(data.decode())
     except (*classes.HOST_FAULTS, Unreadable):
         raise
     except Exception as error:  # The hash of a class may raise anything.
@@ -387,8 +390,14 @@ class _Encoder:
     def _check_readable(self, value: Any, converted: Any) -> None:
         """Refuse a value whose hash or ``decode`` fails on the parts that have lost their type."""
         try:
-            decode_given(_dumps(converted).encode(), set())
-        except ValueError as error:
+            again = decode_given(_dumps(converted).encode(), set())
+            form = classes.BY_TYPE.get(type(value))
+            if type(again) is Unknown and isinstance(form, classes.Hooks):
+                # In an entry, a placeholder hides the failure of its hook.
+                form.read(again._raftd_payload[1], converted.get(VERSION, 1))
+        except classes.HOST_FAULTS:
+            raise
+        except Exception as error:
             raise Unstorable(
                 f"{self._where} holds a value of type {type(value).__name__} that could not be read"
                 f" back ({error}); declare all classes in it with raftd.storable"
@@ -444,8 +453,10 @@ class _Encoder:
             elif conversions == self._conversions:  # Otherwise `_check_readable` follows.
                 version = notes.get(VERSION, 1)
                 # The call fails now, rather than every later one. The hook gets a copy.
-                again = form.write(form.read(_PLAIN.parse(_dumps(converted)), version), version)
-                is_exact = text_of(again) == _dumps(converted).replace(EXACT_BYTES.decode(), "")
+                copy = form.read(_PLAIN.parse(_dumps(converted)), version)
+                # It may be of another class, which ``encode`` does not take.
+                again = instances.tried(lambda: text_of(form.write(copy, version)))
+                is_exact = again == _dumps(converted).replace(EXACT_BYTES.decode(), "")
                 notes = {**notes, EXACT: True} if is_exact and features.in_entry else notes
         return {TAG: ["class", [name, converted]], **notes}
 
@@ -477,6 +488,10 @@ class _Encoder:
         left = self.convert(data)
         try:
             if left != whole:
+                # The cause may be an inner ``encode`` that consumes its value, as by reading it.
+                form.read(copy := _PLAIN.parse(text := _dumps(whole)))
+                if has_class(text) and text_of(copy) == text_of(_PLAIN.parse(text)):
+                    return whole
                 form.read(_PLAIN.parse(_dumps(left)))
         except classes.HOST_FAULTS:
             raise
@@ -518,7 +533,22 @@ class _Decoder:
         """Decode a value that the command does not bring, such as a recorded default."""
         return (_PLAIN if self._containers is _CONTAINERS else _ORDERED).parse(text)
 
-    def restore(self, found: dict[str, Any]) -> Any:
+    def parse_and_try(self, text: str) -> Any:
+        """Decode a value, and try ``encode`` on those of its parts for which it has worked."""
+        if not (applying.features.tries_encode and '"class"' in text):
+            return self.parse(text)
+        # Both passes meet the objects in the same order.
+        originals = deque[dict[str, Any]]()
+
+        def keep(found: dict[str, Any]) -> dict[str, Any]:
+            originals.append(found)
+            return found
+
+        json.loads(text, object_hook=keep)
+        return json.loads(text, object_hook=lambda found: self.restore(found, originals.popleft()))
+
+    def restore(self, found: dict[str, Any], original: Any = None) -> Any:
+        """Return the value of a JSON object; ``original`` is the same with its parts undecoded."""
         if TAG not in found:
             return found
         tag, *factory, payload = found[TAG]
@@ -531,7 +561,7 @@ class _Decoder:
         elif tag in _DICTS:
             return _DICTS[tag](self._hashed(_items, payload))
         elif tag == "class":
-            value = self._instance(payload, found)
+            value = self._instance(payload, found, original)
         elif tag == "defaults":
             value = str(payload)
         elif tag in self._containers:
@@ -559,7 +589,7 @@ class _Decoder:
                 raise Unreadable(f"a hash of {' or '.join(names)} that works ({error})") from None
             raise
 
-    def _instance(self, payload: list[Any], found: dict[str, Any]) -> Any:
+    def _instance(self, payload: list[Any], found: dict[str, Any], original: Any) -> Any:
         name, data, *rest = payload
         if type(payload) is not list or {type(name), *map(type, rest)} != {str}:
             raise ValueError("this is not an instance of a class")
@@ -571,7 +601,8 @@ class _Decoder:
                 self._needs.add(NEEDS_SCHEMAS)
             self._needs.update(("class", name, each) for each in instances.needs(form, stored))
         try:
-            defaults = self.parse(rest[0]) if rest and (form or schema) else {}
+            read = self.parse_and_try if original else self.parse
+            defaults = read(rest[0]) if rest and (form or schema) else {}
             if schema is not None:
                 if self._needs is not None and schema.family == OPEN_MODEL:
                     extras = {*map(str, data.get(classes.EXTRA, ()))} - {*data, *defaults}
@@ -592,10 +623,8 @@ class _Decoder:
             # A hook would make another value of a placeholder than other members get.
             is_hooked = schema is not None and isinstance(form, classes.Hooks)
             if form is not None and not (is_hooked and placeholders.find(data) is not None):
-                # The proposing node has tried an argument, and a call each value with this note.
-                is_proven = self._needs is not None or (applying.transaction and EXACT in found)
-                if is_hooked and is_proven:
-                    instances.try_encode(form, stored, text_of, self._value)
+                if original and isinstance(form, classes.Hooks):
+                    self._try_encode(form, original)
                 instance = self._read(form, stored, schema)
                 if schema is None and CARRIED in found and applying.compares_hooks:
                     carried.carry(instance, carried.Carried(self._value(found[CARRIED]), {}))
@@ -615,6 +644,14 @@ class _Decoder:
                 return Unknown(payload, stored.notes, str(error))
         applying.has_placeholders = True
         return Unknown(payload, stored.notes, "", schema and placeholders.compared(*stored, schema))
+
+    def _try_encode(self, form: classes.Hooks, original: dict[str, Any]) -> None:
+        # The proposing node has tried an argument, and a call each value with this note.
+        is_proven = self._needs is not None or EXACT in original
+        # A schema may be recorded between the proposal and its entry.
+        if is_proven and (form.name in applying.schemas or not applying.features.in_entry):
+            data = _dumps(original[TAG][-1][1])
+            instances.try_encode(form, data, original.get(VERSION, 1), _PLAIN.parse)
 
     def _read(self, form: classes.Form, stored: Stored, schema: Schema | None) -> Any:
         # With a schema, a new field among the data would count as stored, and be written again.

@@ -34,6 +34,7 @@ class Features:
     counts_frames: bool  # The limit of the stack is the same on every version of Python.
     records_schemas: bool  # See `raftd.objects.format.schemas`.
     keeps_hook_data: bool  # The changes that ``decode`` makes in its argument are not stored.
+    tries_encode: bool  # See `instances.try_encode`.
     follows_references: bool  # What leads back to the program's object acts within the call.
     ignores_caches: bool  # No row depends on the cached properties that reads have filled.
     reads_lazily: bool  # The keys and values of a large dict are read when they are used.
@@ -54,6 +55,7 @@ _TYPES: Final = replace(
     counts_frames=False,
     records_schemas=False,
     keeps_hook_data=False,
+    tries_encode=False,
     follows_references=False,
     ignores_caches=False,
     reads_lazily=False,
@@ -62,7 +64,7 @@ _TYPES: Final = replace(
     digests_once=False,
 )
 
-OUTSIDE: Final = replace(_ALL, utf8_text=False, in_entry=False)
+OUTSIDE: Final = replace(_ALL, utf8_text=False, tries_encode=False, in_entry=False)
 """Outside an entry text is escaped, so that arguments and initial values suit any version."""
 
 

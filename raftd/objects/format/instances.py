@@ -6,6 +6,7 @@ none, as below cluster version 4, is written as this member has it.
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from decimal import DecimalException, localcontext
 from functools import cached_property
 from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
@@ -315,27 +316,32 @@ class EncodeFailed(Exception):
     """This member's ``encode`` fails on a value that another process has encoded."""
 
 
-def try_encode(form: classes.Form, stored: Stored, text: Text, parse: Parse) -> None:
+def try_encode(form: classes.Hooks, data: str, version: int, parse: Parse) -> None:
     """Raise `EncodeFailed` unless this member can store a value with hooks again.
 
     Once a method has had the value, such a failure could not be told from the method's mistake.
+    A failure that all members may share must not count, so this repeats the trial that the value
+    has passed: on a copy made from its JSON, with plain sets, and outside the running method.
     """
-    assert isinstance(form, classes.Hooks)
-    version, refused = stored.notes.get(VERSION, 1), applying.refused_probes
-    # Hooks that use a replicated object may fail on all members.
-    with suppress(ProbeRefused), probing_defaults():
+    refused = applying.refused_probes
+    outer, applying.version = applying.version, 0
+    with suppress(ProbeRefused), probing_defaults(), localcontext() as context:
+        context.clear_flags()
         try:
-            data = parse(text(stored.data) or "")  # Either hook may change its argument.
-            instance = form.read(data, version)
-        except Exception:
-            return  # The real decoding follows, and reports it.
-        try:
-            form.write(instance, version)
-        except classes.HOST_FAULTS:
+            instance = None
+            with suppress(Exception):  # The real decoding follows, and reports it.
+                instance = form.read(parse(data), version)
+            if classes.BY_TYPE.get(type(instance)) is form:  # Another class has its own form.
+                form.write(instance, version)
+        except (RecursionError, MemoryError):
             raise
         except Exception as error:
-            if applying.refused_probes == refused:
+            # The value may have passed with another precision, or other replicated data.
+            has_rounded = isinstance(error, DecimalException) or any(context.flags.values())
+            if not has_rounded and applying.refused_probes == refused:
                 raise EncodeFailed(f"an encode= of {form.name} that works ({error!r})") from None
+        finally:
+            applying.version = outer
 
 
 def copy_of_data(data: Any) -> Any:

@@ -504,6 +504,8 @@ def _attributes(instance: Stateful, state: State, path: str) -> dict[str, Any]:
     own, watch = dict_of(instance), _current.watch
     if getattr(state, "initial", None) is None:  # Also while ``copy`` is filling the state.
         return own
+    if applying.probes_defaults:
+        refuse_probe()
     if watch is not None and watch._state is state:
         names = partial(watch.names, path, own)
     elif applying.version and _working_copy(instance) is not None:
