@@ -128,6 +128,9 @@ def test_a_preview_and_then_health_name_what_a_new_learner_lacks(start, short_di
         if not objects:
             voter.client.member_add_learner(2, address)
             wait_for("health", lambda: lacks in "".join(missing_code(voter)))
+        else:
+            added = run_ctl("-s", str(cluster.socket(1)), "member", "add", "2", address, "--yes")
+            assert (added.out + added.err).count(expected) == bool(lacks)
 
 
 @pytest.mark.parametrize("objects", [{"shop": Shop}, {}])
