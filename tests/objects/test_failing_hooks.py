@@ -163,3 +163,105 @@ def test_the_argument_of_a_read_needs_no_encode_on_the_node():
     request = READ + cluster.command(node, "show", module.Fraction(1, 3))
     module.tenant.reset(token)
     assert cluster.outcome(node, node.machine.query(None, request)) == "1/3"
+
+
+@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize("fault", ["__import__('absent')", "bytes(2**60)"])
+def test_an_argument_that_no_host_can_decode_is_not_proposed(fault, version):
+    hooks = f"encode=str, decode=lambda text: Fraction(text) if tenant.get(0) else {fault}"
+    cluster = Cluster(_IN_REQUEST.format(hooks=hooks) + "declare()", version)
+    node = cluster.nodes[0]
+    module = node.program.enter()
+    module.tenant.set("a")
+    with pytest.raises(Refused, match=r"absent|MemoryError"):
+        cluster.call(node, "put", module.Fraction(1, 3))
+
+
+_CURRENCIES = """
+import raftd, threading
+from collections import OrderedDict
+
+lock, missing = threading.Lock(), ""
+
+class Currency:
+    known, digits = {}, 2
+    def __new__(cls, code):
+        if code not in cls.known:
+            self = cls.known[code] = object.__new__(cls)
+            self.code = code
+            self.digits = root.digits[code]
+        return cls.known[code]
+
+def encode(currency):
+    assert not lock.locked()
+    if missing:
+        __import__(missing)
+    return OrderedDict(code=currency.code)
+
+raftd.storable(Currency, encode=encode, decode=lambda data: Currency(data.pop("code")))
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        global root
+        root, self.digits, self.named = self, {"JPY": 0}, raftd.ReplicatedDict()
+    @raftd.replicated
+    def scale(self, currency): return currency.digits
+    @raftd.replicated
+    def fill(self): self.plain = self.named["a"] = Currency("JPY")
+    @raftd.replicated
+    def wait(self): pass
+    @raftd.replicated
+    def look(self):
+        with lock:
+            return self.named["a"].code
+"""
+
+
+def test_the_trial_leaves_no_half_made_value_in_a_cache_of_decode():
+    cluster = Cluster(_CURRENCIES)
+    node = cluster.nodes[0]
+    assert cluster.call(node, "scale", node.program.enter().Currency("JPY")) == 0
+
+
+def test_encode_does_not_run_under_a_lock_of_the_method():
+    cluster = Cluster(_CURRENCIES)
+    cluster.call(cluster.nodes[0], "fill")
+    assert cluster.call(cluster.nodes[0], "look") == "JPY"
+
+
+def test_a_value_that_fails_the_trial_keeps_the_data_that_decode_removes():
+    cluster = Cluster(_CURRENCIES)
+    cluster.call(cluster.nodes[0], "fill")
+    cluster.nodes[1].program.module.missing = "absent"
+    cluster.call(cluster.nodes[0], "wait")
+    assert cluster.running() == cluster.nodes
+
+
+def test_an_untried_argument_that_is_not_stored_needs_no_module_of_encode():
+    cluster = Cluster(_CURRENCIES.replace("lambda data:", "lambda data: root.digits and"))
+    first = cluster.nodes[0]
+    command = cluster.command(first, "scale", first.program.enter().Currency("JPY"))
+    for node in cluster.nodes:
+        node.program.module.missing = "absent"
+    assert cluster.outcome(first, cluster.propose(first, command)) == 0
+
+
+_LOST_TYPE = """
+import enum, raftd
+from collections import deque
+
+class Alarm:
+    def __init__(self, level, name=""): self.level = level
+
+raftd.storable(Alarm, encode=lambda a: [a.level, a.level.name], decode=lambda data: Alarm(*data))
+raftd.storable(deque, encode=list, decode=lambda alarms: deque(a for a in alarms if a.level))
+
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def report(self): return deque([Alarm(enum.IntEnum("Level", "LOW").LOW)])
+"""
+
+
+def test_a_value_that_a_method_has_made_need_not_be_encoded_twice():
+    cluster = Cluster(_LOST_TYPE)
+    assert cluster.call(cluster.nodes[0], "report")[0].level == 1

@@ -104,6 +104,8 @@ class Abilities:
                         command = Context().run(parse_command, data, needs=needs)
                     if command.name == INITIALIZE and self._state.schemas:
                         command = command._replace(needs=self._needs_of_initial(command))
+            except (ImportError, MemoryError) as error:  # It might stop every member.
+                raise Unreadable(f"a module or memory to decode an argument ({error!r})") from None
             except ValueError as error:
                 names = [need[1] for need in needs if need[0] == "class" and len(need) > 1]
                 if not names or isinstance(error, Unreadable):

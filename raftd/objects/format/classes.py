@@ -16,7 +16,13 @@ from typing import Any, Final
 
 from raft._signature import signature_of
 from raftd.objects.format import pydantic_fields, schemas
-from raftd.objects.format.features import ProbeRefused, converting, probing_defaults, run_factory
+from raftd.objects.format.features import (
+    ProbeRefused,
+    applying,
+    converting,
+    probing_defaults,
+    run_factory,
+)
 from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.schemas import Part, Schema
 
@@ -122,7 +128,11 @@ class Hooks(Form):
         self.names = [version_name(number + 1) for number in range(len(versions))]
 
     def write(self, value: Any, version: int = 1) -> Any:
-        return converting(self.versions[version - 1][0], value)
+        try:
+            return converting(self.versions[version - 1][0], value)
+        except Exception:
+            applying.failed_encodes += 1
+            raise
 
     def read(self, data: Any, version: int = 1) -> Any:
         return converting(self.versions[version - 1][1], data)

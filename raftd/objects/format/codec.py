@@ -390,7 +390,7 @@ class _Encoder:
     def _check_readable(self, value: Any, converted: Any) -> None:
         """Refuse a value whose hash or ``decode`` fails on the parts that have lost their type."""
         try:
-            again = decode_given(_dumps(converted).encode(), set())
+            again = _Decoder(False, set()).parse(_dumps(converted))
             form = classes.BY_TYPE.get(type(value))
             if type(again) is Unknown and isinstance(form, classes.Hooks):
                 # In an entry, a placeholder hides the failure of its hook.
@@ -490,8 +490,12 @@ class _Encoder:
             if left != whole:
                 # The cause may be an inner ``encode`` that consumes its value, as by reading it.
                 form.read(copy := _PLAIN.parse(text := _dumps(whole)))
-                if has_class(text) and text_of(copy) == text_of(_PLAIN.parse(text)):
+                edited = has_class(text) and text_of(copy)
+                if edited and edited == text_of(_PLAIN.parse(text)):
                     return whole
+                if edited and edited != text_of(copy):  # Both hooks change their argument.
+                    form.read(copy := _PLAIN.parse(text))
+                    left = self.convert(copy)
                 form.read(_PLAIN.parse(_dumps(left)))
         except classes.HOST_FAULTS:
             raise
@@ -631,14 +635,15 @@ class _Decoder:
                 return instance
         except (RecursionError, MemoryError):
             raise
+        except instances.EncodeFailed as error:
+            if self._needs is not None:  # A placeholder would be stored without its `EXACT`.
+                raise Unreadable(error) from None
         except Exception as error:
             # In stored data the class has changed, which must not keep a node from starting.
             if self._needs is not None and not (form and form.is_enum):
                 if not isinstance(form, classes.Hooks) or isinstance(error, ImportError):
                     raise
                 if not (applying.features.in_entry and applying.features.records_schemas):
-                    if isinstance(error, instances.EncodeFailed):
-                        raise Unreadable(error) from None
                     raise Unreadable(f"a decode= of {name} that can read it ({error!r})") from None
             elif isinstance(error, instances.Damaged):
                 return Unknown(payload, stored.notes, str(error))
@@ -650,8 +655,11 @@ class _Decoder:
         is_proven = self._needs is not None or EXACT in original
         # A schema may be recorded between the proposal and its entry.
         if is_proven and (form.name in applying.schemas or not applying.features.in_entry):
-            data = _dumps(original[TAG][-1][1])
-            instances.try_encode(form, data, original.get(VERSION, 1), _PLAIN.parse)
+            trial = form, _dumps(original[TAG][-1][1]), original.get(VERSION, 1), _PLAIN.parse
+            if applying.transaction and applying.transaction.postponed:
+                applying.transaction.postponed.trials.append(trial)
+            else:
+                instances.try_encode(*trial)
 
     def _read(self, form: classes.Form, stored: Stored, schema: Schema | None) -> Any:
         # With a schema, a new field among the data would count as stored, and be written again.

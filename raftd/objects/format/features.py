@@ -107,6 +107,9 @@ class _Applying(threading.local):
     refused_probes = 0
     """Counts the errors of `refuse_probe`, which a factory may catch."""
 
+    failed_encodes = 0
+    """Counts the errors of ``encode`` hooks, which a method may catch."""
+
     lacking = ""
     """The code that the running method has missed; it is kept in case the method catches errors."""
 

@@ -12,7 +12,13 @@ from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.format import carried, classes
-from raftd.objects.format.features import ProbeRefused, applying, probing_defaults, using_schemas
+from raftd.objects.format.features import (
+    ProbeRefused,
+    applying,
+    probing_defaults,
+    run_factory,
+    using_schemas,
+)
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.placeholders import Unknown, meaning
 from raftd.objects.format.schemas import FLAG, RECORDS, Schema, for_new_instances, has_class
@@ -323,25 +329,49 @@ def try_encode(form: classes.Hooks, data: str, version: int, parse: Parse) -> No
     A failure that all members may share must not count, so this repeats the trial that the value
     has passed: on a copy made from its JSON, with plain sets, and outside the running method.
     """
-    refused = applying.refused_probes
     outer, applying.version = applying.version, 0
-    with suppress(ProbeRefused), probing_defaults(), localcontext() as context:
+    try:
+        # Only a failure is probed, since an interrupted hook may leave its cache half filled.
+        if _encode_failure(form, data, version, parse):
+            with suppress(ProbeRefused), probing_defaults():
+                if error := run_factory(lambda: _encode_failure(form, data, version, parse)):
+                    raise EncodeFailed(f"an encode= of {form.name} that works ({error})")
+    finally:
+        applying.version = outer
+
+
+def _encode_failure(form: classes.Hooks, data: str, version: int, parse: Parse) -> str:
+    with localcontext() as context:
         context.clear_flags()
         try:
             instance = None
-            with suppress(Exception):  # The real decoding follows, and reports it.
+            with suppress(Exception):  # The real decoding reports it.
                 instance = form.read(parse(data), version)
             if classes.BY_TYPE.get(type(instance)) is form:  # Another class has its own form.
                 form.write(instance, version)
         except (RecursionError, MemoryError):
             raise
         except Exception as error:
-            # The value may have passed with another precision, or other replicated data.
-            has_rounded = isinstance(error, DecimalException) or any(context.flags.values())
-            if not has_rounded and applying.refused_probes == refused:
-                raise EncodeFailed(f"an encode= of {form.name} that works ({error!r})") from None
-        finally:
-            applying.version = outer
+            # The value may have passed with another precision.
+            if not (isinstance(error, DecimalException) or any(context.flags.values())):
+                return repr(error)
+    return ""
+
+
+class PostponedTrials:
+    """The trials of values that a method fetches, maybe under a lock that ``encode`` needs."""
+
+    def __init__(self) -> None:
+        self.trials: list[tuple[classes.Hooks, str, int, Parse]] = []
+        self._failures = applying.failed_encodes
+
+    def run(self) -> None:
+        """Note missing code if an ``encode`` has failed in the call, and fails on these too."""
+        try:
+            for trial in self.trials if applying.failed_encodes != self._failures else ():
+                try_encode(*trial)
+        except EncodeFailed as error:
+            applying.lacking = f"a stored value needs {error}, which this program lacks"
 
 
 def copy_of_data(data: Any) -> Any:

@@ -11,6 +11,7 @@ from raftd.objects.format import log
 from raftd.objects.format.calls import Command, MethodSpec, join
 from raftd.objects.format.codec import decode, encode_result
 from raftd.objects.format.features import applying, using
+from raftd.objects.format.instances import PostponedTrials
 from raftd.objects.format.listing import Listing, Part
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.schemas import of_records
@@ -170,14 +171,21 @@ def run_once(transaction: ObjectTransaction, command: Command) -> bytes:
         if not is_built_in(type(transaction.state.objects[path])):
             transaction.needs_classes = applying.features.records_schemas
             hand_over((command.args, command.kwargs))
-        result = method(transaction.working_copy(path), *command.args, **command.kwargs)
-        if transaction.item_copies:
-            transaction.item_copies.warn_of_changes()
-        applying.version = outer
-        encoded = encode_result(result, f"the result of {command.name}")
-        # The method may have reached the objects around its own, through a private attribute.
-        path = "" if "" in transaction.copies else path
-        absorb(transaction, transaction.copies[path], path)
+        copy = transaction.working_copy(path)
+        if transaction.needs_classes:
+            transaction.postponed = PostponedTrials()
+        try:
+            result = method(copy, *command.args, **command.kwargs)
+            if transaction.item_copies:
+                transaction.item_copies.warn_of_changes()
+            applying.version = outer
+            encoded = encode_result(result, f"the result of {command.name}")
+            # The method may have reached the objects around its own, through a private attribute.
+            path = "" if "" in transaction.copies else path
+            absorb(transaction, transaction.copies[path], path)
+        finally:
+            if transaction.postponed:
+                transaction.postponed.run()
     finally:
         applying.version, applying.transaction = outer, outer_transaction
         decimal.setcontext(outer_context)

@@ -10,6 +10,7 @@ from raftd.objects.format import placeholders
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import decode, hashable, is_tagged
 from raftd.objects.format.features import applying
+from raftd.objects.format.instances import PostponedTrials
 from raftd.objects.format.keys import key_of
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, SET, STAMP, Draft, Table, is_below
 from raftd.objects.state import advice, caches, private, shapes
@@ -48,6 +49,7 @@ class ObjectTransaction:
 
     needs_classes = False
     stores_lent = False
+    postponed: PostponedTrials | None = None
     originals: Originals | None = None
     item_copies: ItemCopies | None = None
 

@@ -26,6 +26,9 @@ class Pair:
 class Odd:
     def __init__(self, data): self.data = data
 
+class Padded(list): pass
+
+raftd.storable(Padded, encode=lambda items: items[:1], decode=lambda d: d.append(0) or Padded(d))
 raftd.storable(deque, encode=list, decode=deque)
 raftd.storable({0}, encode={1}, decode={2})
 
@@ -34,7 +37,7 @@ def make():
     return {place}
 
 def show(value):
-    while type(value) in (list, deque, Pair):
+    while type(value) in (list, deque, Pair, Padded):
         value = value[0]
     return {4}
 
@@ -71,7 +74,13 @@ _KINDS = {
         _DATA,
     ),
 }
-_PLACES = "value", "Pair(value)", "deque([value])", "deque([Pair(deque([value]))])"
+_PLACES = (
+    "value",
+    "Pair(value)",
+    "deque([value])",
+    "Padded([value])",
+    "deque([Pair(deque([value]))])",
+)
 _MAY_FAIL = {
     *product(["a lost type"], ["make", "named.set", "show"]),
     ("a long number", "make"),

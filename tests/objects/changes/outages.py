@@ -8,7 +8,7 @@ from itertools import product
 from tests.objects.changes.cluster import Cluster, Program, Refused, Wrong
 
 _SOURCE = """
-import dataclasses, raftd
+import contextlib, dataclasses, raftd
 from collections import deque
 from fractions import Fraction
 
@@ -61,6 +61,8 @@ _STATEMENTS = (
     "return self.named['a']",
     "return self.queued.get()",
     "self.other = list(self.unique)",
+    "self.queued.get()",
+    "with contextlib.suppress(OSError): self.unique.discard(self.queued.get())",
 )
 _DIRECT_CALLS = "queued.put", "unique.add", "unique.discard"
 
@@ -84,6 +86,8 @@ def run_outage(hook, value, use):
         node.program.module.failing = hook
     arguments = [make(2)] if is_direct or "value" in use else []
     cluster.call(first, use if is_direct else "run", *arguments)
+    for _ in range(2 if use == "queued.put" else 0):  # The second was stored during the outage.
+        cluster.call(first, "queued.get")
     if use == "pass" and cluster.running() != cluster.nodes:
         raise Wrong("a call that uses no such value has stopped a member")
     for node, disk in zip(others, disks, strict=True):
