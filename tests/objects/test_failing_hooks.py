@@ -204,12 +204,11 @@ class Root(raftd.Replicated):
     def __init__(self):
         global root
         root, self.digits, self.named = self, {"JPY": 0}, raftd.ReplicatedDict()
+        self.queued = raftd.ReplicatedQueue()
     @raftd.replicated
     def scale(self, currency): return currency.digits
     @raftd.replicated
     def fill(self): self.plain = self.named["a"] = Currency("JPY")
-    @raftd.replicated
-    def wait(self): pass
     @raftd.replicated
     def look(self):
         with lock:
@@ -231,9 +230,10 @@ def test_encode_does_not_run_under_a_lock_of_the_method():
 
 def test_a_value_that_fails_the_trial_keeps_the_data_that_decode_removes():
     cluster = Cluster(_CURRENCIES)
-    cluster.call(cluster.nodes[0], "fill")
+    first = cluster.nodes[0]
+    cluster.call(first, "queued.put", first.program.enter().Currency("JPY"))
     cluster.nodes[1].program.module.missing = "absent"
-    cluster.call(cluster.nodes[0], "wait")
+    assert cluster.call(first, "queued.get").code == "JPY"
     assert cluster.running() == cluster.nodes
 
 
@@ -265,3 +265,28 @@ class Root(raftd.Replicated):
 def test_a_value_that_a_method_has_made_need_not_be_encoded_twice():
     cluster = Cluster(_LOST_TYPE)
     assert cluster.call(cluster.nodes[0], "report")[0].level == 1
+
+
+_SET_UP = """
+import raftd
+from fractions import Fraction
+
+formats = {}
+raftd.storable(Fraction, encode=lambda rate: formats["rate"](rate), decode=Fraction)
+
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def halve(self):
+        formats["rate"] = str
+        self.rate = getattr(self, "rate", Fraction(1)) / 2
+        return str(self.rate)
+"""
+
+
+def test_a_call_in_which_encode_works_stops_no_member():
+    cluster = Cluster(_SET_UP)
+    for expected in "1/2", "1/4":
+        assert cluster.call(cluster.nodes[0], "halve") == expected
+        for node in cluster.nodes:
+            node.program.module.formats.clear()
+    assert cluster.running() == cluster.nodes

@@ -359,7 +359,7 @@ def _encode_failure(form: classes.Hooks, data: str, version: int, parse: Parse) 
 
 
 class PostponedTrials:
-    """The trials of values that a method fetches, maybe under a lock that ``encode`` needs."""
+    """The trials of a call's stored values. They wait, so they cannot harm a call that works."""
 
     def __init__(self) -> None:
         self.trials: list[tuple[classes.Hooks, str, int, Parse]] = []

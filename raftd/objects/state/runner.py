@@ -171,11 +171,10 @@ def run_once(transaction: ObjectTransaction, command: Command) -> bytes:
         if not is_built_in(type(transaction.state.objects[path])):
             transaction.needs_classes = applying.features.records_schemas
             hand_over((command.args, command.kwargs))
-        copy = transaction.working_copy(path)
         if transaction.needs_classes:
             transaction.postponed = PostponedTrials()
         try:
-            result = method(copy, *command.args, **command.kwargs)
+            result = method(transaction.working_copy(path), *command.args, **command.kwargs)
             if transaction.item_copies:
                 transaction.item_copies.warn_of_changes()
             applying.version = outer

@@ -88,8 +88,9 @@ def run_outage(hook, value, use):
     cluster.call(first, use if is_direct else "run", *arguments)
     for _ in range(2 if use == "queued.put" else 0):  # The second was stored during the outage.
         cluster.call(first, "queued.get")
-    if use == "pass" and cluster.running() != cluster.nodes:
-        raise Wrong("a call that uses no such value has stopped a member")
+    # Every call encodes the plain attributes, but can pass on one that it has not decoded.
+    if use == "pass" and cluster.running() != (cluster.nodes if hook == "decode" else [first]):
+        raise Wrong(f"{len(cluster.running())} members run after a call that uses no such value")
     for node, disk in zip(others, disks, strict=True):
         if not node.is_up and "Fraction" not in node.failure and "Box" not in node.failure:
             raise Wrong(f"the failure names no class: {node.failure}")
