@@ -366,11 +366,6 @@ def _run_change(
             reply = _request_as_previewed(session, kind, fields, preview.before.index, leaving)
         else:
             reply = _request(session, kind, **fields)
-    if _members(preview.after) - _members(preview.before):
-        # The cluster compares the code of a new node only until that is a member.
-        for warning in preview.warnings:
-            if warning not in reply.warnings:
-                session.out.note(f"warning before the change: {warning}")
     _show(session, reply, headline, advice=advice, extra=extra | _outcome_fields(kind, reply))
 
 

@@ -23,6 +23,7 @@ from raftd.membership.preconditions import (
     require_member,
 )
 from raftd.membership.preview import (
+    UNCHECKED,
     configuration_message,
     judge_outcome,
     quorum_of,
@@ -96,11 +97,6 @@ class Checks:
             addresses = self._addresses.of_newcomers(request, new)
             reply = self.preview(request, now, target, facts)
             reply.addrs.update(addresses)
-            reply.warnings.extend(
-                f"the code of node {k} was not checked: it has not announced it to this leader"
-                for k in sorted(new)
-                if self._node.cluster.is_code_unchecked(k)
-            )
             proposed = target.voters
         if proposed and not request.unsafe and (waits := obstacles(facts, proposed)):
             reply.warnings.append(f"the change would wait: {in_text(waits.values())}")
@@ -175,6 +171,8 @@ class Checks:
             addrs=self._book.of(target.ids),
         )
         judge_change(reply, request, target, facts)
+        unchecked = filter(self._node.cluster.is_code_unchecked, target.ids - member_ids(before))
+        reply.warnings.extend(map(UNCHECKED.format, sorted(unchecked)))
         return reply
 
     def facts(self, probed: Collection[int], unreachable: Unreachable) -> Facts:

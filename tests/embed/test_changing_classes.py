@@ -130,7 +130,7 @@ def test_a_preview_and_then_health_name_what_a_new_learner_lacks(start, short_di
             wait_for("health", lambda: lacks in "".join(missing_code(voter)))
         else:
             added = run_ctl("-s", str(cluster.socket(1)), "member", "add", "2", address, "--yes")
-            assert (added.out + added.err).count(expected) == bool(lacks)
+            assert added.out.count(expected) == bool(lacks)
 
 
 @pytest.mark.parametrize("objects", [{"shop": Shop}, {}])
@@ -143,6 +143,8 @@ def test_a_preview_says_that_it_has_not_seen_the_code_of_a_new_node(short_dir, o
             warnings = "".join(change(2, address, dry_run=True).warnings)
             assert ("the code of node 2 was not checked" in warnings) == bool(objects)
             assert "the code of node 1" not in warnings
+        warnings = "".join(node.client.member_add_learner(2, address).warnings)
+        assert ("the code of node 2 was not checked" in warnings) == bool(objects)
 
 
 def test_a_hook_that_fails_is_blamed_on_the_node_that_has_run_it(start):
