@@ -3,6 +3,7 @@
 import pytest
 
 from raftd.objects.apply.queries import READ
+from raftd.objects.format.calls import initialize_command
 from tests.objects.changes import odd_hooks, outages
 from tests.objects.changes.cluster import Cluster, Program, Refused
 
@@ -290,3 +291,52 @@ def test_a_call_in_which_encode_works_stops_no_member():
         for node in cluster.nodes:
             node.program.module.formats.clear()
     assert cluster.running() == cluster.nodes
+
+
+_NESTED = """
+    @raftd.replicated
+    def nest(self):
+        formats["rate"] = str
+        made = raftd.ReplicatedDict()
+        made.set("a", {})
+        formats.clear()
+        self.made = made
+formats = globals().get("formats", dict())
+"""
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        _LOST_TYPE + _NESTED.format("Alarm(enum.IntEnum('Level', 'LOW').LOW)"),
+        _SET_UP + _NESTED.format("Fraction(1, 3)"),
+    ],
+    ids=["lost type", "set-up"],
+)
+def test_a_value_that_a_method_passes_to_a_new_object_stops_no_member(source):
+    cluster = Cluster(source)
+    with pytest.raises((AttributeError, KeyError)):
+        cluster.call(cluster.nodes[0], "nest")
+    assert cluster.running() == cluster.nodes
+
+
+_OTHER_CLASS = """
+    @raftd.replicated
+    def drop(self):
+        del self.rate, formats["rate"]
+        return memoryview(b"a")
+raftd.storable(memoryview, encode=memoryview.tobytes, decode=bytes)
+"""
+
+
+def test_a_decode_that_returns_another_class_starts_no_trials():
+    cluster = Cluster(_SET_UP + _OTHER_CLASS)
+    cluster.call(cluster.nodes[0], "halve")
+    assert cluster.call(cluster.nodes[0], "drop") == b"a"
+
+
+def test_initial_items_that_no_member_can_encode_are_not_proposed():
+    cluster = Cluster(_SET_UP)
+    items = '[{"$raftd":["class",["Fraction","1/3"]]}]'
+    with pytest.raises(Refused, match="encode= of Fraction"):
+        cluster.propose(cluster.nodes[0], initialize_command([["rates", "@list", items]]))

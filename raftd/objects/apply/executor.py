@@ -23,6 +23,7 @@ from raftd.objects.apply.persist import (
     store_drafts,
     store_header,
     store_removed_cache,
+    try_initial_items,
 )
 from raftd.objects.apply.recording import RECORD, load_schemas, record
 from raftd.objects.apply.samples import store_samples_of_arguments
@@ -114,10 +115,14 @@ class Executor:
         try:
             command = parse_command(data)
             groups = groups_in(command)
+            if command.name == INITIALIZE:
+                try_initial_items(command.args)
         except ValueError as error:
             if isinstance(error, Unreadable) and applying.features.records_schemas:
                 # The node that proposed it could read it.
-                raise CannotApply(f"an argument needs {error}, which this program lacks") from None
+                raise CannotApply(
+                    f"an argument or initial item needs {error}, which this program lacks"
+                ) from None
             text = NOT_A_CALL if isinstance(error, Unreadable) else str(error)
             raise CommandRefused(text, reason="malformed") from None
         if command.needs:

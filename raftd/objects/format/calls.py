@@ -206,7 +206,8 @@ def parse_command(data: bytes, *, is_read: bool = False, needs: set[Need] | None
                 args, kwargs = decode_given(details["exact"].encode(), needs)
             elif details.get("tagged"):
                 both = json.dumps([args, kwargs]).encode()
-                args, kwargs = decode_given(both, needs, ordered=not is_read)
+                tries = applying.transaction is None  # No proposer has tried a nested call.
+                args, kwargs = decode_given(both, needs, ordered=not is_read, tries=tries)
             version, caller_version = details.get("version", 1), details.get("caller_version", 0)
         well_formed = (
             type(name) is str

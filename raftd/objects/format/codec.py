@@ -155,14 +155,17 @@ def decode(data: bytes) -> Any:
         return parse_without_stack(data, (_ORDERED if applying.version else _PLAIN).restore)
 
 
-def decode_given(data: bytes, needs: set[Need], *, ordered: bool = False) -> Any:
+def decode_given(
+    data: bytes, needs: set[Need], *, ordered: bool = False, tries: bool = False
+) -> Any:
     """Decode a value of a command, which may be malformed; add to ``needs`` what it needs.
 
     Raises:
         ValueError: It is malformed, or has a type that the cluster version lacks.
     """
     try:
-        value = _Decoder(ordered, needs).parse_and_try(data.decode())
+        decoder = _Decoder(ordered, needs)
+        value = (decoder.parse_and_try if tries else decoder.parse)(data.decode())
     except (*classes.HOST_FAULTS, Unreadable):
         raise
     except Exception as error:  # The hash of a class may raise anything.
@@ -454,10 +457,11 @@ class _Encoder:
                 version = notes.get(VERSION, 1)
                 # The call fails now, rather than every later one. The hook gets a copy.
                 copy = form.read(_PLAIN.parse(_dumps(converted)), version)
-                # It may be of another class, which ``encode`` does not take.
-                again = instances.tried(lambda: text_of(form.write(copy, version)))
+                again = instances.written_again(form, copy, version, text_of)
                 is_exact = again == _dumps(converted).replace(EXACT_BYTES.decode(), "")
-                notes = {**notes, EXACT: True} if is_exact and features.in_entry else notes
+                # In a nested call, the hooks may work only with the set-up of the outer method.
+                if is_exact and features.in_entry and not applying.version:
+                    notes = {**notes, EXACT: True}
         return {TAG: ["class", [name, converted]], **notes}
 
     def _unrecorded(

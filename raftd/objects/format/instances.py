@@ -127,6 +127,16 @@ def tried(function: Callable[..., Any], *args: Any) -> Any:
         return None
 
 
+def written_again(form: classes.Hooks, copy: Any, version: int, text: Text) -> Any:
+    """Return the JSON of a result of ``decode``; None if ``encode`` does not take it.
+
+    It may be of another class. That decides nothing, so it must not start `PostponedTrials`.
+    """
+    failures, again = applying.failed_encodes, tried(lambda: text(form.write(copy, version)))
+    applying.failed_encodes = failures
+    return again
+
+
 def _is_same(one: Any, other: Any, seen: dict[tuple[int, int], Any]) -> bool:
     """Compare all that ``copy`` would copy; an ``__eq__`` may be missing, or leave out a part."""
     if one is other or (id(one), id(other)) in seen:

@@ -9,7 +9,7 @@ from tests.objects.changes.cluster import Cluster, Program, Refused, Wrong
 
 _SOURCE = """
 import contextlib, dataclasses, raftd
-from collections import deque
+from collections import deque, namedtuple
 from fractions import Fraction
 
 failing = ""
@@ -65,6 +65,12 @@ _STATEMENTS = (
     "with contextlib.suppress(OSError): self.unique.discard(self.queued.get())",
 )
 _DIRECT_CALLS = "queued.put", "unique.add", "unique.discard"
+_ADDITIONS = {
+    "attribute": ("self.new = make(3)", ""),
+    "item": ("self.new = raftd.ReplicatedDict({'a': make(3)})", ""),
+    "item of a set": ("self.new = raftd.ReplicatedSet([make(3)])", ""),
+    "default": ("pass", "raftd.storable(namedtuple('Fee', 'rate', defaults=[make(3)]))"),
+}
 
 
 def trials():
@@ -72,6 +78,8 @@ def trials():
         yield "{} fails on two members for {}, in {}.".format(*each), run_outage, each
     for each in product(("encode", "decode"), _VALUES):
         yield "{} fails on the proposing member for {}.".format(*each), run_proposer, each
+    for each in product(("encode", "decode"), _VALUES, _ADDITIONS, ("OSError", "KeyError")):
+        yield "{} fails on two members for {}, as a new {}, with {}.".format(*each), run_new, each
 
 
 def run_outage(hook, value, use):
@@ -95,6 +103,24 @@ def run_outage(hook, value, use):
         if not node.is_up and "Fraction" not in node.failure and "Box" not in node.failure:
             raise Wrong(f"the failure names no class: {node.failure}")
         node.start(Program(source), disk)
+        cluster.catch_up(node)
+        if node.digest != first.digest:
+            raise Wrong(f"a member does not recover: {node.failure}")
+
+
+def run_new(hook, value, addition, error):
+    source = _SOURCE.format(value=value, statement="pass").replace("FileNotFoundError", error)
+    statement, declaration = _ADDITIONS[addition]
+    later = source.replace("self.count,", f"{statement}; self.count,") + declaration
+    cluster = Cluster(source)
+    first, *others = cluster.nodes
+    disks = [node.checkpoint() for node in others]
+    for node in others:
+        node.program.module.failing = hook
+    first.start(Program(later), first.checkpoint())
+    cluster.prepare(first)
+    for node, disk in zip(others, disks, strict=True):
+        node.start(Program(later), disk)
         cluster.catch_up(node)
         if node.digest != first.digest:
             raise Wrong(f"a member does not recover: {node.failure}")
