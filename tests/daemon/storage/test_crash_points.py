@@ -219,9 +219,17 @@ def test_snapshots_and_compaction_are_atomic(place: str) -> None:
         arm(cluster[1], place, 2)
         died(cluster[1], place, puts.put)
         whole = raftctl("offline", "check", "--data-dir", cluster[1].data_dir)
+        # The node makes the overdue snapshot at once, perhaps under the same temporary name.
+        # So links follow the files that the crash has left.
+        links = []
+        for path in (cluster[1].data_dir / "snapshots").iterdir():
+            if path.suffix != ".raftsnap":
+                links.append(cluster.folder / path.name)
+                links[-1].hardlink_to(path)
+        assert links or place != "snapshot.rename"
         cluster.start()
-        left = {path.suffix for path in (cluster[1].data_dir / "snapshots").iterdir()}
-        assert left <= {".raftsnap"}, "temporary files are removed at the start"
+        left = [link.name for link in links if link.stat().st_nlink > 1]
+        assert not left, "temporary files are removed at the start"
         puts.settle()
         for _ in range(60):
             assert puts.put(DEADLINE)
