@@ -23,7 +23,6 @@ from raftd.membership.preconditions import (
     require_member,
 )
 from raftd.membership.preview import (
-    UNCHECKED,
     configuration_message,
     judge_outcome,
     quorum_of,
@@ -163,16 +162,17 @@ class Checks:
             hint = f"{repair_missing(target.voters, facts)}; --force skips this check"
             require_majority(target.voters, facts.missing, hint)
             _require_new_voters(target.voters - {*before.voters}, facts)
+        new = target.ids - member_ids(before)
         reply = MemberChangeReply(
             phase=phase_of(self._node, self._planned),
             before=configuration_message(before),
             after=configuration_message(target.state()),
             leader_leaves=self._node.id not in target.voters,
             addrs=self._book.of(target.ids),
+            lacking_code={k: what for k, what in facts.lacking_code.items() if k in new},
+            unchecked_code=sorted(filter(self._node.cluster.is_code_unchecked, new)),
         )
         judge_change(reply, request, target, facts)
-        unchecked = filter(self._node.cluster.is_code_unchecked, target.ids - member_ids(before))
-        reply.warnings.extend(map(UNCHECKED.format, sorted(unchecked)))
         return reply
 
     def facts(self, probed: Collection[int], unreachable: Unreachable) -> Facts:

@@ -21,7 +21,6 @@ from raftd.membership.endings import endings_after, may_be_finalized_after
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import not_joint
 from raftd.membership.preview import (
-    code_warnings,
     configuration_message,
     dispute_warnings,
     judge_outcome,
@@ -291,14 +290,18 @@ class Outcomes:
         # The leader has just seen the new voters answer. Their reports may not be here yet.
         new = voters - {*before.voters} - facts.missing.keys() - facts.refusals.keys()
         unreached = {k: {*ids} - new for k, ids in facts.unreached.items() if k not in new}
-        again = MemberChangeReply(after=reply.after, leader_leaves=reply.leader_leaves)
+        again = MemberChangeReply(
+            after=reply.after,
+            leader_leaves=reply.leader_leaves,
+            lacking_code=reply.lacking_code,
+            unchecked_code=reply.unchecked_code,
+        )
         judge_outcome(again, replace(facts, unreached=unreached), voters, new)
         noticed = node.loop.time() > recorded_at + _NOTICE_SECONDS
         if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
             reply.warnings[:] = [
                 *dispute_warnings(reply),
                 *again.warnings,
-                *code_warnings(reply, facts),
                 *learner_warnings(reply),
             ]
             reply.quorum_after.CopyFrom(again.quorum_after)

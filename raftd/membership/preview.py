@@ -14,9 +14,6 @@ _DISPUTED: Final = (
     "the members' data differs, and no majority has decided: a node that leaves or loses its vote "
     "may have the only correct copy; save a backup on each, and follow raftctl-repair(1)"
 )
-_LACKS: Final = "node {} lacks "
-_REFUSED: Final = ": calls that need it are refused while it is a member"
-UNCHECKED: Final = "the code of node {} was not checked: it has not announced it to this leader"
 
 
 def configuration_message(state: ConfState) -> Configuration:
@@ -57,7 +54,6 @@ def judge_outcome(
     reply.quorum_after.CopyFrom(quorum_of(facts, voters, awaited))
     if facts.differing and _removes_or_demotes(reply):
         reply.disputed = True  # Never reset: a removal erases the evidence.
-    of_code = code_warnings(reply, facts)
     reply.warnings[:] = dispute_warnings(reply)
     count = len(voters)
     if count == majority(count):
@@ -67,12 +63,7 @@ def judge_outcome(
         reply.warnings.append(f"{count} voters tolerate no more failures than {count - 1} would")
     if reply.leader_leaves:
         reply.warnings.append("the leader leaves: leadership is handed over first")
-    reply.warnings.extend(
-        _LACKS.format(node) + what + _REFUSED
-        for node, what in sorted(facts.lacking_code.items())
-        if node in voters or node in reply.after.learners
-    )
-    reply.warnings.extend(of_code)
+    reply.warnings.extend(_code_warnings(reply, facts, {*voters, *reply.after.learners}))
     # That a new voter has yet to catch up, and to learn whom to connect to, needs no warning.
     starting = {k for k, lag in facts.lagging.items() if k in awaited and not lag.failure}
     problems = assess(facts, voters - (starting - facts.refusals.keys())).problems
@@ -96,19 +87,18 @@ def dispute_warnings(reply: MemberChangeReply) -> list[str]:
     return [_DISPUTED] if reply.disputed else []
 
 
-def code_warnings(reply: MemberChangeReply, facts: Facts) -> list[str]:
-    """Return the warnings in ``reply`` about the code of new nodes, unless ``facts`` have news.
-
-    They cannot be made again: the leader compares that code only until the node is a member.
-    """
-    before, after = reply.before, reply.after
-    new = {*after.voters, *after.learners} - {*before.voters, *before.learners}
-    return [
-        text
-        for node in sorted(new - facts.lacking_code.keys())
-        for text in reply.warnings
-        if text == UNCHECKED.format(node)
-        or (text.startswith(_LACKS.format(node)) and text.endswith(_REFUSED))
+def _code_warnings(reply: MemberChangeReply, facts: Facts, members: Set[int]) -> list[str]:
+    # The reply keeps what a new node lacks: the leader compares that only until it is a member.
+    lacking = dict(reply.lacking_code) | dict(facts.lacking_code)
+    known = [
+        f"node {node} lacks {what}: calls that need it are refused while it is a member"
+        for node, what in sorted(lacking.items())
+        if node in members
+    ]
+    return known + [
+        f"the code of node {node} was not checked: it has not announced it to this leader"
+        for node in reply.unchecked_code
+        if node not in lacking
     ]
 
 

@@ -1144,7 +1144,7 @@ class Quorum(_message.Message):
     def __init__(self, voters: _Optional[int] = ..., needed: _Optional[int] = ..., reachable: _Optional[int] = ..., tolerance: _Optional[int] = ..., in_sync: _Optional[int] = ...) -> None: ...
 
 class MemberChangeReply(_message.Message):
-    __slots__ = ("index", "term", "phase", "before", "after", "quorum_before", "quorum_after", "leader_leaves", "warnings", "dry_run", "took_ms", "addrs", "unchanged", "started", "silent_learners", "disputed")
+    __slots__ = ("index", "term", "phase", "before", "after", "quorum_before", "quorum_after", "leader_leaves", "warnings", "dry_run", "took_ms", "addrs", "unchanged", "started", "silent_learners", "disputed", "lacking_code", "unchecked_code")
     class AddrsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1153,6 +1153,13 @@ class MemberChangeReply(_message.Message):
         value: str
         def __init__(self, key: _Optional[int] = ..., value: _Optional[str] = ...) -> None: ...
     class SilentLearnersEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: str
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[str] = ...) -> None: ...
+    class LackingCodeEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
         VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -1175,6 +1182,8 @@ class MemberChangeReply(_message.Message):
     STARTED_FIELD_NUMBER: _ClassVar[int]
     SILENT_LEARNERS_FIELD_NUMBER: _ClassVar[int]
     DISPUTED_FIELD_NUMBER: _ClassVar[int]
+    LACKING_CODE_FIELD_NUMBER: _ClassVar[int]
+    UNCHECKED_CODE_FIELD_NUMBER: _ClassVar[int]
     index: int
     term: int
     phase: str
@@ -1191,7 +1200,9 @@ class MemberChangeReply(_message.Message):
     started: bool
     silent_learners: _containers.ScalarMap[int, str]
     disputed: bool
-    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., phase: _Optional[str] = ..., before: _Optional[_Union[Configuration, _Mapping]] = ..., after: _Optional[_Union[Configuration, _Mapping]] = ..., quorum_before: _Optional[_Union[Quorum, _Mapping]] = ..., quorum_after: _Optional[_Union[Quorum, _Mapping]] = ..., leader_leaves: _Optional[bool] = ..., warnings: _Optional[_Iterable[str]] = ..., dry_run: _Optional[bool] = ..., took_ms: _Optional[int] = ..., addrs: _Optional[_Mapping[int, str]] = ..., unchanged: _Optional[bool] = ..., started: _Optional[bool] = ..., silent_learners: _Optional[_Mapping[int, str]] = ..., disputed: _Optional[bool] = ...) -> None: ...
+    lacking_code: _containers.ScalarMap[int, str]
+    unchecked_code: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., phase: _Optional[str] = ..., before: _Optional[_Union[Configuration, _Mapping]] = ..., after: _Optional[_Union[Configuration, _Mapping]] = ..., quorum_before: _Optional[_Union[Quorum, _Mapping]] = ..., quorum_after: _Optional[_Union[Quorum, _Mapping]] = ..., leader_leaves: _Optional[bool] = ..., warnings: _Optional[_Iterable[str]] = ..., dry_run: _Optional[bool] = ..., took_ms: _Optional[int] = ..., addrs: _Optional[_Mapping[int, str]] = ..., unchanged: _Optional[bool] = ..., started: _Optional[bool] = ..., silent_learners: _Optional[_Mapping[int, str]] = ..., disputed: _Optional[bool] = ..., lacking_code: _Optional[_Mapping[int, str]] = ..., unchecked_code: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class MemberStatusRequest(_message.Message):
     __slots__ = ()
