@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final, Self, TypeVar
 
-from raftd.objects.apply.machine import machine_of
+from raftd.objects.apply.machine import machine_of, start_refusal
 from raftd.objects.apply.queries import ASK_AGAIN, CHUNK, READ
 from raftd.objects.calling.local import capture, place_of
 from raftd.objects.calling.methods import check_timeout
@@ -23,7 +23,6 @@ from raftd.objects.proxy import RemoteRoute, make_proxies
 from raftd.objects.state.base import Stateful
 from raftd.objects.state.link import CALL_TIMEOUT, Pause
 from raftd.objects.state.runner import NODE, SCHEMAS
-from raftd.state_machine.interface import CannotApply
 from raftwire import AsyncClient, Client, admin
 from raftwire.errors import AdminError, Code
 from raftwire.steps import run_steps, run_steps_async
@@ -186,9 +185,7 @@ class _ClientLink(RemoteRoute):
         for name, schema in recorded.items():
             form = classes.BY_NAME.get(name)
             if form and form.schema and (why := conflict(name, schema, form.schema)):
-                raise CannotApply(
-                    f"this program cannot serve {self._name}: {why}; nothing was changed"
-                )
+                raise start_refusal(self._name, why)
         self.must_check = False
 
     # --- calls --------------------------------------------------------------------------------

@@ -51,6 +51,11 @@ _RECENT_COMMANDS_MAX: Final = 1000
 """Number of recent commands whose checksums are kept to compare with other members."""
 
 
+def start_refusal(name: str, why: str) -> CannotApply:
+    """Return the error for a program whose classes do not fit the data of an object."""
+    return CannotApply(f"this program cannot serve {name}: {why}; nothing was changed")
+
+
 def machine_of(instance: Stateful) -> "ObjectMachine":
     """Return the state machine of an object.
 
@@ -154,9 +159,9 @@ class ObjectMachine(StateMachine):
             schemas = recording.load_schemas(state, tables)
             with using_schemas(schemas):
                 if is_new and (why := admission.obstacle(state, schemas, tables, reader)):
-                    raise self._refusal(why)
+                    raise start_refusal(self.name, why)
             if is_new and (why := self._raftd_preloader.failing_hooks(tables, reader)):
-                raise self._refusal(why)
+                raise start_refusal(self.name, why)
             with state.lock:
                 state.removed_caches |= load_removed_caches(reader) - state.initial_caches
                 replace(state, tables, schemas, revision)
@@ -170,9 +175,6 @@ class ObjectMachine(StateMachine):
         settings = getattr(self._opened_with, "settings", None)
         return ROWS_VERSION if settings is None else int(settings.cluster_version)
 
-    def _refusal(self, why: str) -> CannotApply:
-        return CannotApply(f"this program cannot serve {self.name}: {why}; nothing was changed")
-
     def _publish_record(self, record: bytes, revision: int) -> None:
         self.state.string_keys = True
         replace(self.state, tables_of(self._kind, record), {}, revision)
@@ -185,13 +187,13 @@ class ObjectMachine(StateMachine):
     def _raftd_fewer_features(self, why: str) -> frozenset[str]:
         """Return the features without schemas; CannotApply if the data relies on them."""
         if self.state.schemas:
-            raise self._refusal(why)
+            raise start_refusal(self.name, why)
         return self._abilities.features(with_schemas=False)
 
     def _raftd_check_size(self, entry_bytes: int) -> None:
         """Raise CannotApply if the change of a recorded class does not fit into an entry."""
         if why := recording.outgrown(self.state, entry_bytes):
-            raise self._refusal(why)
+            raise start_refusal(self.name, why)
 
     def lacks(self, command: bytes, features: frozenset[str]) -> str:
         return self._abilities.lacks(command, features)
