@@ -340,3 +340,13 @@ def test_initial_items_that_no_member_can_encode_are_not_proposed():
     items = '[{"$raftd":["class",["Fraction","1/3"]]}]'
     with pytest.raises(Refused, match="encode= of Fraction"):
         cluster.propose(cluster.nodes[0], initialize_command([["rates", "@list", items]]))
+
+
+@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize("is_shape", [False, True])
+def test_an_initial_value_that_no_member_can_hash_is_not_proposed(is_shape, version):
+    cluster = Cluster(_LOST_TYPE, version)
+    values = [["boxes", '{"$raftd":["set",[{"$raftd":["class",["deque",[]]]}]]}', None]]
+    command = initialize_command([], shapes=values) if is_shape else initialize_command(values)
+    with pytest.raises(Refused, match="a hash of deque"):
+        cluster.propose(cluster.nodes[0], command)

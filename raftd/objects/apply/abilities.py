@@ -12,7 +12,7 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from raftd.objects.apply import initial, recording
-from raftd.objects.apply.persist import try_initial_items
+from raftd.objects.apply.trials import try_values
 from raftd.objects.calling.local import capture
 from raftd.objects.format import classes, schemas
 from raftd.objects.format.batch import BATCH, BATCH_FEATURE, groups_in
@@ -103,8 +103,7 @@ class Abilities:
                     with using(_PROPOSING if tries else applying.features):
                         # The members that apply it lack the caller's context variables.
                         command = Context().run(parse_command, data, needs=needs)
-                        if command.name == INITIALIZE:
-                            try_initial_items(command.args)
+                        Context().run(try_values, command)
                     if command.name == INITIALIZE and self._state.schemas:
                         command = command._replace(needs=self._needs_of_initial(command))
             except (ImportError, MemoryError) as error:  # It might stop every member.

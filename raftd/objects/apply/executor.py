@@ -23,10 +23,10 @@ from raftd.objects.apply.persist import (
     store_drafts,
     store_header,
     store_removed_cache,
-    try_initial_items,
 )
 from raftd.objects.apply.recording import RECORD, load_schemas, record
 from raftd.objects.apply.samples import store_samples_of_arguments
+from raftd.objects.apply.trials import try_values
 from raftd.objects.apply.version1 import RECORD_KEY
 from raftd.objects.format.batch import BATCH, RESULTS_BYTES_MAX, Group, batch_result, groups_in
 from raftd.objects.format.calls import (
@@ -115,13 +115,13 @@ class Executor:
         try:
             command = parse_command(data)
             groups = groups_in(command)
-            if command.name == INITIALIZE:
-                try_initial_items(command.args)
+            if applying.features.records_schemas:
+                try_values(command)
         except ValueError as error:
             if isinstance(error, Unreadable) and applying.features.records_schemas:
                 # The node that proposed it could read it.
                 raise CannotApply(
-                    f"an argument or initial item needs {error}, which this program lacks"
+                    f"an argument or initial value needs {error}, which this program lacks"
                 ) from None
             text = NOT_A_CALL if isinstance(error, Unreadable) else str(error)
             raise CommandRefused(text, reason="malformed") from None

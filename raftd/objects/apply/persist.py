@@ -15,7 +15,7 @@ from zlib import crc32
 from raftd.objects.apply.admission import require_parts
 from raftd.objects.apply.samples import EXACT_NOTE, store_samples
 from raftd.objects.format.calls import initialize_command, join
-from raftd.objects.format.codec import CLASS_BYTES, Need, Unreadable, decode_given, is_tagged
+from raftd.objects.format.codec import Need, decode_given, is_tagged
 from raftd.objects.format.encoded import complete, is_typed, without_defaults, without_notes
 from raftd.objects.format.features import Features, applying
 from raftd.objects.format.notes import VERSION
@@ -214,23 +214,6 @@ def _stored_owners(state: State, values: list[shapes.Initial]) -> list[shapes.In
         shapes.Initial(path, state.objects[path]._raftd_marker.decode(), None)
         for path in sorted((owners & state.objects.keys()) - state.unstored)
     ]
-
-
-def try_initial_items(values: list[Any]) -> None:
-    """Try the hooks of initial items as those of arguments, since each member encodes them.
-
-    Raises:
-        Unreadable: One fails.
-    """
-    try:
-        for value in values if applying.features.tries_encode else ():
-            items = value[-1] if type(value) is list and value else None
-            if type(items) is str and CLASS_BYTES in (data := items.encode()):
-                decode_given(data, set(), tries=True)
-    except Unreadable:
-        raise
-    except ValueError:
-        pass  # `initialize` refuses a malformed command.
 
 
 def _checked(path: str, text: str, items: str | None) -> tuple[bytes, Any]:

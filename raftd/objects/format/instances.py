@@ -369,7 +369,7 @@ def _encode_failure(form: classes.Hooks, data: str, version: int, parse: Parse) 
 
 
 class PostponedTrials:
-    """The trials of a call's stored values. They wait, so they cannot harm a call that works."""
+    """The trials of a call's stored values. They run after it, if an ``encode`` has raised."""
 
     def __init__(self) -> None:
         self.trials: list[tuple[classes.Hooks, str, int, Parse]] = []

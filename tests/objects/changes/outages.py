@@ -22,7 +22,7 @@ def hook(name, convert):
     return run
 
 class Box(deque):
-    def __hash__(self): return hash(tuple(self))
+    def __hash__(self): return hook("hash", hash)(tuple(self))
 
 @raftd.storable
 @dataclasses.dataclass(frozen=True)
@@ -69,6 +69,10 @@ _ADDITIONS = {
     "attribute": ("self.new = make(3)", ""),
     "item": ("self.new = raftd.ReplicatedDict({'a': make(3)})", ""),
     "item of a set": ("self.new = raftd.ReplicatedSet([make(3)])", ""),
+    "nested attribute": (
+        "self.new = Part()",
+        "class Part(raftd.Replicated):\n    def __init__(self): self.rate = make(3)",
+    ),
     "default": ("pass", "raftd.storable(namedtuple('Fee', 'rate', defaults=[make(3)]))"),
 }
 
@@ -79,6 +83,8 @@ def trials():
     for each in product(("encode", "decode"), _VALUES):
         yield "{} fails on the proposing member for {}.".format(*each), run_proposer, each
     for each in product(("encode", "decode"), _VALUES, _ADDITIONS, ("OSError", "KeyError")):
+        yield "{} fails on two members for {}, as a new {}, with {}.".format(*each), run_new, each
+    for each in product(["hash"], ["frozenset([Box([rate])])"], _ADDITIONS, ["OSError"]):
         yield "{} fails on two members for {}, as a new {}, with {}.".format(*each), run_new, each
 
 
