@@ -590,6 +590,10 @@ def test_a_command_that_no_hook_can_read_is_not_proposed():
         {"schemas": {"": '["enum",1,{}]'}},
         {"schemas": {"A": '["flag",1,{"X":{}}]'}},
         {"schemas": {"A": '["dataclass",1,{"x":{"first":"{"}}]'}},
+        *(
+            {"schemas": {"A": json.dumps(["dataclass", 1, {"x": {"first": text}}])}}
+            for text in ('{"$raftd":["class",3]}', '{"$raftd":["class",["B",{"$raftd":1}]]}')
+        ),
         {"keys": [1]},
         {"keys": [[[], []]]},
         {"keys": [["items", [["1", 2], ["00"]]]]},

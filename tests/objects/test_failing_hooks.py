@@ -4,7 +4,7 @@ import pytest
 
 from raftd.objects.apply.queries import READ
 from raftd.objects.format.calls import initialize_command
-from tests.objects.changes import odd_hooks, outages
+from tests.objects.changes import hashed_defaults, odd_hooks, outages
 from tests.objects.changes.cluster import Cluster, Program, Refused
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -52,6 +52,13 @@ def test_the_refusal_does_not_claim_that_they_have_changed(hook, last, value):
 )
 def test_no_call_is_skipped(run, arguments):
     run(*arguments)
+
+
+@pytest.mark.parametrize(
+    ("run", "form"), [pytest.param(*trial, id=name) for name, *trial in hashed_defaults.trials()]
+)
+def test_a_default_that_a_member_cannot_hash_does_no_harm(run, form):
+    run(*form)
 
 
 _REGISTRY = """

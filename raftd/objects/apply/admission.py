@@ -380,7 +380,8 @@ class _Admission:
                     f"{name} lacks {key}, which a value in {where} has; declare it again, and"
                     " change those values before you remove it"
                 )
-        elif part.is_compared and not part.is_added:  # Code from before an added one may return.
+            return _without_objects(self._unhashable_default, name, key)
+        if part.is_compared and not part.is_added:  # Code from before an added one may return.
             is_default = _test_for(part.default)
             for where, stored, is_key in self._instances(name):
                 if is_key and key in stored.data and not is_default(stored.data[key]):
@@ -388,6 +389,21 @@ class _Admission:
                         f"{name} lacks the field {key}, by which {where} tells its items or keys"
                         " apart; keep the field, or first give them its default"
                     )
+        return ""
+
+    def _unhashable_default(self, name: str, key: str) -> str:
+        """Try the former defaults that keys and carried fields are still compared with."""
+        for owner in sorted(self._recorded.keys() & classes.BY_NAME.copy()):
+            record = self._recorded[owner]
+            for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
+                in_use = part.is_retired or (record.hashing and part.is_implied)
+                for text in part.values() if in_use else ():
+                    if any(_instances_in(name, text)) and tried(parse_text, text) is None:
+                        return (
+                            f"{name} lacks {key}, without which a set or a key in a former default"
+                            f" of {owner}.{field} cannot be read; declare it again, or let __hash__"
+                            f" and __eq__ use the {name} itself instead of its attributes"
+                        )
         return ""
 
     def _holder_of(self, name: str, schema: Schema, key: str) -> str:

@@ -16,9 +16,10 @@ from typing import Any, Final
 
 from raftd.objects.format import classes, log, schemas
 from raftd.objects.format.calls import Command
-from raftd.objects.format.codec import decode_given, own_schema, parse_text, text_of
+from raftd.objects.format.codec import TAG, decode_given, own_schema, parse_text, text_of
 from raftd.objects.format.defaults import follow
 from raftd.objects.format.features import applying, refuse_probe
+from raftd.objects.format.instances import notes_in
 from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.schemas import Part, Schema
 from raftd.objects.format.tables import REVISION_OFFSET, STAMP, Table, sets_in
@@ -267,7 +268,7 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
         if not schemas.follows(schema, before):
             continue  # Another member has proposed it too.
         values = (text for part in schema.parts.values() for text in part.values())
-        decode_given(f"[{','.join(values)}]".encode(), set())
+        _check_values(f"[{','.join(values)}]")
         own = mine.get(name)
         if own is not None and (why := schemas.conflict(name, schema, own)):
             raise CannotApply(why)
@@ -279,6 +280,24 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
             _move(transaction, path, keys, revisions)
     if command.kwargs.get("checked"):
         draft.delete(UNCHECKED)
+
+
+def _check_values(text: str) -> None:
+    """Raise ValueError if defaults are malformed, without running a hook or a hash.
+
+    Those may need a member of an enum that this release does not have yet, or no longer has.
+    """
+    contents = []
+
+    def set_aside(found: dict[str, Any]) -> Any:
+        match found.get(TAG):
+            case ["class", [str(), data] | [str(), data, {"$raftd": ["defaults", str()]}]]:
+                contents.append([data, notes_in(found)])
+                return None
+        return found
+
+    outer = json.loads(text, object_hook=set_aside)
+    decode_given(json.dumps([outer, contents]).encode(), set())
 
 
 def _move(transaction: ObjectTransaction, path: str, keys: list[str], revisions: list[int]) -> None:

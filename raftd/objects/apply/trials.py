@@ -1,30 +1,26 @@
-"""Tries the program's code on the values that the node's own commands hold as text.
+"""Tries the program's code on initial values, which their command holds as text.
 
 As with arguments, the proposing node does so first. A later failure is then one member's missing
 code, and not a malformed command.
 """
 
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterable
 from typing import Any
 
-from raftd.objects.apply.recording import RECORD
 from raftd.objects.format.calls import INITIALIZE, Command
-from raftd.objects.format.codec import TAG, Unreadable, decode_given, parse_text, text_of
+from raftd.objects.format.codec import Unreadable, decode_given
 from raftd.objects.format.features import SCHEMAS_VERSION, applying, features_at, using
-from raftd.objects.format.schemas import Schema, has_class
+from raftd.objects.format.schemas import has_class
 from raftd.objects.state.shapes import Initial
 
 
 def try_values(command: Command) -> None:
-    """Try the hashes in initial values and defaults, and the hooks of initial items.
+    """Try the hashes in initial values, and the hooks of initial items.
 
     Raises:
         Unreadable: One fails.
     """
-    if command.name == RECORD:
-        _try_hashes(_defaults(command))
-    elif command.name == INITIALIZE:
+    if command.name == INITIALIZE:
         values = _initial(command.args)
         for value in values + _initial(command.kwargs.get("shapes")):
             _try_hashes([value.row, value.items])
@@ -37,15 +33,6 @@ def _try_hashes(texts: Iterable[Any]) -> None:
     # cluster version may rise between the proposal and its entry.
     with using(features_at(SCHEMAS_VERSION)):
         _decode(texts, tries=False)
-
-
-def _defaults(command: Command) -> Iterator[str]:
-    given = command.kwargs.get("schemas")
-    for text in given.values() if type(given) is dict else ():
-        if type(text) is str and TAG in text:  # A large enum is slow to parse.
-            with suppress(ValueError, TypeError, AttributeError):  # Applying refuses it.
-                for part in Schema.parse(text, (text_of, parse_text)).parts.values():
-                    yield from part.values()
 
 
 def _initial(values: Any) -> list[Initial]:

@@ -1,0 +1,91 @@
+"""A default has a set or keys, whose hash needs a value that only some releases can read.
+
+The oracle: no member stops or differs, and the schema still moves; or the start is refused.
+"""
+
+from itertools import product
+
+from tests.objects.changes.cluster import Cluster, Program, Refused, Wrong
+
+_SOURCE = """
+import dataclasses, enum, raftd
+
+Kind = raftd.storable(enum.Enum("Kind", {members!r}))
+
+@dataclasses.dataclass(frozen=True)
+class Rule:
+    kind: Kind
+    def __hash__(self): return hash(self.kind.name)
+
+raftd.storable(Rule, {hooks})
+
+class Root(raftd.Replicated):
+    def __init__(self): self.queued, self.unique = raftd.ReplicatedQueue(), raftd.ReplicatedSet()
+"""
+_POLICY = """
+rule = Rule(Kind.{member})
+
+@raftd.storable
+@dataclasses.dataclass
+class Policy:
+    name: str = ""
+    rules: object = {default}
+"""
+_HOOKS = "", "encode=lambda rule: rule.kind, decode=Rule"
+_DEFAULTS = (
+    "frozenset([rule])",
+    "(1, frozenset([(rule, 2)]))",
+    "dataclasses.field(default_factory=lambda: {rule: 1})",
+)
+
+
+def trials():
+    for each in product(_DEFAULTS, _HOOKS):
+        yield "A new class has a new member in {} ({}).".format(*each), run_new, each
+    for each in product(("replaced", "replaced in a key", "removed"), _DEFAULTS, _HOOKS):
+        yield (
+            "A member is removed after its default was {}: {} ({}).".format(*each),
+            run_former,
+            each,
+        )
+
+
+def _release(members, member, default, hooks):
+    policy = _POLICY.format(member=member, default=default) if member else ""
+    return _SOURCE.format(members=members, hooks=hooks) + policy
+
+
+def _roll(cluster, source):
+    for node in cluster.nodes:
+        node.start(Program(source), node.checkpoint())
+        cluster.prepare(node)
+        if failures := [each.failure for each in cluster.nodes if not each.is_up]:
+            raise Wrong(f"a member has stopped: {failures[0]}")
+
+
+def run_new(*form):
+    _roll(Cluster(_release("A", "", *form)), _release("A B", "B", *form))
+
+
+def run_former(fate, *form):
+    releases = [_release(*each, *form) for each in (("A B", "B"), ("A B", "A"), ("A", "A"))]
+    if is_key := fate == "replaced in a key":
+        releases = [each.replace("dataclass\n", "dataclass(frozen=True)\n") for each in releases]
+    if fate == "removed":
+        releases[1:] = [each.partition("    rules:")[0] for each in releases[1:]]
+    cluster, last = Cluster(releases[0]), releases[2]
+    _roll(cluster, releases[1])
+    first = cluster.nodes[0]
+    disk = first.checkpoint()
+    try:
+        first.start(Program(last), disk)
+    except Refused as error:
+        if fate == "replaced" or "__hash__" not in str(error):
+            raise Wrong(f"refused: {error}") from None
+        last = last.replace("self.kind.name", "self.kind")  # As the error advises.
+        first.start(Program(last), disk)
+    _roll(cluster, last)
+    _roll(cluster, last + "    ttl: int = 0")
+    cluster.call(
+        first, "unique.add" if is_key else "queued.put", first.program.enter().Policy(ttl=1)
+    )
