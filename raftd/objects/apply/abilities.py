@@ -12,6 +12,7 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from raftd.objects.apply import initial, recording
+from raftd.objects.apply.admission import classes_within_keys
 from raftd.objects.apply.trials import try_values
 from raftd.objects.calling.local import capture
 from raftd.objects.format import classes, schemas
@@ -109,7 +110,7 @@ class Abilities:
             except (ImportError, MemoryError) as error:  # It might stop every member.
                 raise Unreadable(f"a module or memory to decode an argument ({error!r})") from None
             except ValueError as error:
-                names = [need[1] for need in needs if need[0] == "class" and len(need) > 1]
+                names = _classes_in(needs)
                 if not names or isinstance(error, Unreadable):
                     raise
                 # A member with other code may stop at that value before it sees the mistake.
@@ -202,14 +203,18 @@ class Abilities:
         """Return what all members need for initial values; the command has them as text.
 
         Each member makes the rows and keys of a collection itself, so items need their classes.
+        So do the parts of a plain set's items, since a hash may fail on a placeholder.
         """
         of_rows: set[Need] = set()
         of_items: set[Need] = set()
+        hashed: set[str] = set()
         with suppress(ValueError, TypeError, LookupError):  # Applying refuses a malformed command.
             for _, row, items in (*command.args, *command.kwargs.get("shapes", ())):
                 if is_typed(text := str(items or row).encode()):
                     decode_given(text, of_items if items else of_rows)
-        declared = {need[:2] for need in of_items if need[0] == "class" and len(need) > 1}
+                    if not items:
+                        hashed |= classes_within_keys(row, _classes_in(of_rows))
+        declared = {("class", name) for name in _classes_in(of_items) | hashed}
         # Also if the schema has them: a member may have been rolled back since.
         needs, recorded = of_rows | of_items, self._state.schemas
         uncarried = {
@@ -321,6 +326,10 @@ class Abilities:
         except (ValueError, RecursionError):
             return False
         return all(spec is not None and spec.frees_space for spec in specs)
+
+
+def _classes_in(needs: Iterable[Need]) -> set[str]:
+    return {need[1] for need in needs if need[0] == "class" and len(need) > 1}
 
 
 def _lacking(need: Need, announced: _Announced) -> str:

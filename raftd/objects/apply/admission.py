@@ -3,7 +3,7 @@
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from decimal import localcontext
 from functools import lru_cache
@@ -500,6 +500,13 @@ def _instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:
     for text in defaults:
         if text and TAG in text:
             yield from (one for one, _ in _walk(json.loads(text), name, False))
+
+
+def classes_within_keys(row: str, names: Collection[str]) -> set[str]:
+    """Return those of the classes that are inside an instance in a plain set or a key."""
+    data = json.loads(row)
+    contents = [one.data for name in names for one, is_key in _walk(data, name, False) if is_key]
+    return {name for name in names if any(_walk(contents, name, False))}
 
 
 def _hashed_in(row: bytes) -> Iterator[Any]:

@@ -1,8 +1,9 @@
-"""A default has a set or keys, whose hash needs a value that only some releases can read.
+"""A default or an initial value has a set or keys, whose hash only some releases can compute.
 
 The oracle: no member stops or differs, and the schema still moves; or the start is refused.
 """
 
+from contextlib import suppress
 from itertools import product
 
 from tests.objects.changes.cluster import Cluster, Program, Refused, Wrong
@@ -37,9 +38,18 @@ _DEFAULTS = (
     "(1, frozenset([(rule, 2)]))",
     "dataclasses.field(default_factory=lambda: {rule: 1})",
 )
+_INITIAL = """
+rule = Rule(raftd.storable(enum.Enum("Color", "RED")).RED)
+
+class Part(raftd.Replicated):
+    def __init__(self): self.rules = {rule}
+"""
+_VALUES = "{rule}", "[{rule: 1}]", "{(rule, 2)}", "Part()", "raftd.ReplicatedQueue([{rule}])"
 
 
 def trials():
+    for each in product(_VALUES, _HOOKS):
+        yield "A new attribute has a new class in {} ({}).".format(*each), run_initial, each
     for each in product(_DEFAULTS, _HOOKS):
         yield "A new class has a new member in {} ({}).".format(*each), run_new, each
     for each in product(("replaced", "replaced in a key", "removed"), _DEFAULTS, _HOOKS):
@@ -55,16 +65,26 @@ def _release(members, member, default, hooks):
     return _SOURCE.format(members=members, hooks=hooks) + policy
 
 
-def _roll(cluster, source):
+def _roll(cluster, source, may_wait=False):
     for node in cluster.nodes:
         node.start(Program(source), node.checkpoint())
-        cluster.prepare(node)
+        with suppress(Refused if may_wait and node is not cluster.nodes[-1] else ()):
+            cluster.prepare(node)
         if failures := [each.failure for each in cluster.nodes if not each.is_up]:
             raise Wrong(f"a member has stopped: {failures[0]}")
 
 
 def run_new(*form):
     _roll(Cluster(_release("A", "", *form)), _release("A B", "B", *form))
+
+
+def run_initial(value, hooks):
+    source = _release("A", "", "", hooks)
+    cluster = Cluster(source)
+    later = source.replace("self.queued,", f"self.new = {value}; self.queued,") + _INITIAL
+    _roll(cluster, later, may_wait=True)
+    if any(node.machine.state.unstored for node in cluster.nodes):
+        raise Wrong("the initial value is never stored")
 
 
 def run_former(fate, *form):
