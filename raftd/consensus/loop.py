@@ -30,6 +30,7 @@ from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
 from raftd.consensus.catch_up import CatchUp
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import EventLoop, Network, NodeContext, Owner, Timer
+from raftd.consensus.facts import MemberStatus
 from raftd.consensus.flush import INLINE_SECONDS_MAX, Flusher, FlushTimes
 from raftd.consensus.lost_entries import LostEntries
 from raftd.consensus.proposals import Proposals
@@ -421,6 +422,17 @@ class RaftLoop(NodeContext):
                 self.raft.tick_without_campaign()
             else:
                 self.raw.tick()
+                self._give_up_on_silent_leader()
+
+    def _give_up_on_silent_leader(self) -> None:
+        """Let a learner forget its leader at the time by which a voter has campaigned.
+
+        A leader that steps down tells nobody, so requests would go on being relayed to it.
+        """
+        raft = self.raft
+        is_silent = raft.election_elapsed >= 2 * raft.config.election_tick
+        if is_silent and self.cluster.status is MemberStatus.MEMBER:
+            raft.leader_id = 0  # `forget_leader` does nothing with leases; these have run out.
 
     # --- the turn -----------------------------------------------------------------------------
 
