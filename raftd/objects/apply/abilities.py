@@ -203,18 +203,21 @@ class Abilities:
         """Return what all members need for initial values; the command has them as text.
 
         Each member makes the rows and keys of a collection itself, so items need their classes.
-        So do the parts of a plain set's items, since a hash may fail on a placeholder.
+        A member with the class of a plain set's item needs those inside it too, since its hash may
+        fail on a placeholder: ``("hash", outer, inner)``.
         """
         of_rows: set[Need] = set()
         of_items: set[Need] = set()
-        hashed: set[str] = set()
+        hashed: set[tuple[str, str]] = set()
         with suppress(ValueError, TypeError, LookupError):  # Applying refuses a malformed command.
             for _, row, items in (*command.args, *command.kwargs.get("shapes", ())):
                 if is_typed(text := str(items or row).encode()):
                     decode_given(text, of_items if items else of_rows)
                     if not items:
-                        hashed |= classes_within_keys(row, _classes_in(of_rows))
-        declared = {("class", name) for name in _classes_in(of_items) | hashed}
+                        hashed |= classes_within_keys(text)
+        declared = {("class", name) for name in _classes_in(of_items)}
+        # The default of a removed field may have a class that no member will declare again.
+        inner = {("hash", outer, name) for outer, name in hashed if ("class", name) in of_rows}
         # Also if the schema has them: a member may have been rolled back since.
         needs, recorded = of_rows | of_items, self._state.schemas
         uncarried = {
@@ -224,14 +227,14 @@ class Abilities:
             if recorded[need[1]].family not in schemas.RECORDS
         }
         extras = {need for need in needs if len(need) == 4}
-        return command.needs | declared | uncarried | extras | self._new_parts(needs)
+        return command.needs | declared | inner | uncarried | extras | self._new_parts(needs)
 
     def _new_parts(self, needs: Iterable[Need]) -> set[Need]:
         """Return the needs for fields, members and versions that a recorded schema lacks."""
         found: set[Need] = set()
         for need in needs:
             schema = self._state.schemas.get(need[1]) if len(need) == 3 else None
-            if schema and need[-1] not in schema.parts:
+            if schema and need[0] == "class" and need[-1] not in schema.parts:
                 form = classes.BY_NAME.get(need[1])
                 if form is None or not form.is_attribute(need[-1]):  # No schema will have a slot.
                     found.add(need)
@@ -340,6 +343,8 @@ def _lacking(need: Need, announced: _Announced) -> str:
             return f"the class {name} (raftd.storable, before the node is started)"
         case "class", name, part if part not in announced.classes.get(name, (part,)):
             return f"{name}.{part}"
+        case "hash", outer, inner if outer in announced.classes:
+            return _lacking(("class", inner), announced)
         case "class", name, classes.EXTRA, key if _has_field(announced, name, key):
             return f"{name} without the field {key}, which would hide an extra of that name"
     return ""

@@ -3,7 +3,7 @@
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from decimal import localcontext
 from functools import lru_cache
@@ -15,6 +15,7 @@ from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, placeholders, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, encode, parse, parse_text, text_of
+from raftd.objects.format.encoded import complete
 from raftd.objects.format.features import (
     SCHEMAS_VERSION,
     ProbeRefused,
@@ -502,11 +503,11 @@ def _instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:
             yield from (one for one, _ in _walk(json.loads(text), name, False))
 
 
-def classes_within_keys(row: str, names: Collection[str]) -> set[str]:
-    """Return those of the classes that are inside an instance in a plain set or a key."""
-    data = json.loads(row)
-    contents = [one.data for name in names for one, is_key in _walk(data, name, False) if is_key]
-    return {name for name in names if any(_walk(contents, name, False))}
+def classes_within_keys(row: bytes) -> set[tuple[str, str]]:
+    """Pair the class of each instance in a plain set or a key with the classes inside it."""
+    data = parse(complete(row))  # A hash also gets the fields that have their default.
+    keys = (one for one, is_key in _walk(data, None, False) if is_key)
+    return {(key.name, inner.name) for key in keys for inner, _ in _walk(key.data, None, False)}
 
 
 def _hashed_in(row: bytes) -> Iterator[Any]:
@@ -577,12 +578,12 @@ def _store_again(form: classes.Hooks, stored: Stored, where: str) -> str:
     return ""
 
 
-def _walk(data: Any, name: str, is_key: bool) -> Iterator[tuple[Stored, bool]]:
-    """Yield the instances of a class in parsed JSON, and whether each is in a set or a key."""
+def _walk(data: Any, name: str | None, is_key: bool) -> Iterator[tuple[Stored, bool]]:
+    """Yield the instances of a class, or all, in JSON, and whether each is in a set or a key."""
     if type(data) is dict and TAG in data:
         tag, *_, payload = data[TAG]
         if tag == "class":
-            if payload[0] == name:
+            if name in (None, payload[0]):
                 yield Stored(payload[0], payload[1], notes_in(data)), is_key
             yield from _walk(payload[1:], name, is_key)
         elif tag == "defaults":

@@ -38,8 +38,9 @@ _DEFAULTS = (
     "(1, frozenset([(rule, 2)]))",
     "dataclasses.field(default_factory=lambda: {rule: 1})",
 )
+_COLOR = 'Color = raftd.storable(enum.Enum("Color", "RED"))\n'
 _INITIAL = """
-rule = Rule(raftd.storable(enum.Enum("Color", "RED")).RED)
+rule = Rule(Color.RED)
 
 class Part(raftd.Replicated):
     def __init__(self): self.rules = {rule}
@@ -48,8 +49,8 @@ _VALUES = "{rule}", "[{rule: 1}]", "{(rule, 2)}", "Part()", "raftd.ReplicatedQue
 
 
 def trials():
-    for each in product(_VALUES, _HOOKS):
-        yield "A new attribute has a new class in {} ({}).".format(*each), run_initial, each
+    for each in product(("a field", "a default", "a new class"), _VALUES, _HOOKS):
+        yield "A new attribute has a new class in {}: {} ({}).".format(*each), run_initial, each
     for each in product(_DEFAULTS, _HOOKS):
         yield "A new class has a new member in {} ({}).".format(*each), run_new, each
     for each in product(("replaced", "replaced in a key", "removed"), _DEFAULTS, _HOOKS):
@@ -78,11 +79,16 @@ def run_new(*form):
     _roll(Cluster(_release("A", "", *form)), _release("A B", "B", *form))
 
 
-def run_initial(value, hooks):
+def run_initial(place, value, hooks):
     source = _release("A", "", "", hooks)
-    cluster = Cluster(source)
+    is_new = place == "a new class"
+    cluster = Cluster(source.replace(f"raftd.storable(Rule, {hooks})", "") if is_new else source)
     later = source.replace("self.queued,", f"self.new = {value}; self.queued,") + _INITIAL
-    _roll(cluster, later, may_wait=True)
+    later = later.replace("Kind =", _COLOR + "Kind =")
+    if place == "a default":
+        later = later.replace("kind: Kind", "kind: object = Color.RED")
+    # No member runs the hash of a class that it lacks, so only a collection may wait for that.
+    _roll(cluster, later, may_wait=not is_new or "Queue" in value)
     if any(node.machine.state.unstored for node in cluster.nodes):
         raise Wrong("the initial value is never stored")
 
