@@ -397,8 +397,8 @@ class _Admission:
         for owner in sorted(self._recorded.keys() & classes.BY_NAME.copy()):
             record = self._recorded[owner]
             for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
-                in_use = part.is_retired or (record.hashing and part.is_implied)
-                for text in part.values() if in_use else ():
+                # Even a class without a hash enters keys, through hooks or ``hash=False``.
+                for text in part.values() if part.is_retired or part.is_implied else ():
                     if any(_instances_in(name, text)) and tried(parse_text, text) is None:
                         return (
                             f"{name} lacks {key}, without which a set or a key in a former default"

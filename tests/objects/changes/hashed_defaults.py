@@ -27,6 +27,11 @@ _POLICY = """
 rule = Rule(Kind.{member})
 
 @raftd.storable
+@dataclasses.dataclass(frozen=True)
+class User:
+    policy: object = dataclasses.field(hash=False)
+
+@raftd.storable
 @dataclasses.dataclass
 class Policy:
     name: str = ""
@@ -53,7 +58,8 @@ def trials():
         yield "A new attribute has a new class in {}: {} ({}).".format(*each), run_initial, each
     for each in product(_DEFAULTS, _HOOKS):
         yield "A new class has a new member in {} ({}).".format(*each), run_new, each
-    for each in product(("replaced", "replaced in a key", "removed"), _DEFAULTS, _HOOKS):
+    fates = "replaced", "replaced in a key", "replaced without a hash", "removed"
+    for each in product(fates, _DEFAULTS, _HOOKS):
         yield (
             "A member is removed after its default was {}: {} ({}).".format(*each),
             run_former,
@@ -106,12 +112,14 @@ def run_former(fate, *form):
     try:
         first.start(Program(last), disk)
     except Refused as error:
-        if fate == "replaced" or "__hash__" not in str(error):
+        if (fate != "removed" and "factory" in form[0]) or "__hash__" not in str(error):
             raise Wrong(f"refused: {error}") from None
         last = last.replace("self.kind.name", "self.kind")  # As the error advises.
         first.start(Program(last), disk)
     _roll(cluster, last)
     _roll(cluster, last + "    ttl: int = 0")
-    cluster.call(
-        first, "unique.add" if is_key else "queued.put", first.program.enter().Policy(ttl=1)
-    )
+    module = first.program.enter()
+    if fate == "replaced without a hash":
+        cluster.call(first, "unique.add", module.User(module.Policy(ttl=1)))
+    else:
+        cluster.call(first, "unique.add" if is_key else "queued.put", module.Policy(ttl=1))
