@@ -115,6 +115,7 @@ class ClusterView:
         self._context = context
         self._raft = context.raft
         self.turned_away = False  # Whether a member has refused this node as a removed one.
+        self.has_had_leader = False  # See `Facts.has_had_leader`.
         self.id = context.id
         self.reachable = context.network.reachable
         # A configuration that another member reported, later than the applied one and without this
@@ -341,6 +342,7 @@ class ClusterView:
             status=self.status,
             config=self.configuration(),
             leader=self._raft.leader_id,
+            has_had_leader=self.has_had_leader,
             commits=not self._raft.is_leader() or self._raft.committed_in_own_term(),
             missing=missing,
             lagging=self.sync.lagging(missing),

@@ -68,6 +68,7 @@ class Facts:
     # Seconds left of the TLS files whose renewal is overdue; see `RENEWAL`.
     expiring: Mapping[str, int] = field(default_factory=dict)
     failure: str = ""  # The error that has stopped this node.
+    has_had_leader: bool = False  # Since its start. If so, it was added at some time.
 
     @property
     def voter_sets(self) -> list[frozenset[int]]:

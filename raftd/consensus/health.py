@@ -277,6 +277,14 @@ def _non_member_reason(facts: Facts) -> Problem:
             f"node {node} has been added, and waits for a snapshot from leader {facts.leader}",
             "follow it on a member: raftctl member status",
         )
+    if facts.has_had_leader:
+        return Problem(
+            Cause.JOINING,
+            State.UNHEALTHY,
+            f"node {node} was being added, but no longer hears from a leader",
+            "on a member: `raftctl member status`; if the change was aborted: "
+            f"`raftctl member add {node}`",
+        )
     return Problem(
         Cause.JOINING,
         State.UNHEALTHY,

@@ -30,7 +30,6 @@ from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
 from raftd.consensus.catch_up import CatchUp
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import EventLoop, Network, NodeContext, Owner, Timer
-from raftd.consensus.facts import MemberStatus
 from raftd.consensus.flush import INLINE_SECONDS_MAX, Flusher, FlushTimes
 from raftd.consensus.lost_entries import LostEntries
 from raftd.consensus.proposals import Proposals
@@ -422,17 +421,18 @@ class RaftLoop(NodeContext):
                 self.raft.tick_without_campaign()
             else:
                 self.raw.tick()
-                self._give_up_on_silent_leader()
+            if not receiving:
+                self.give_up_on_silent_leader()
 
-    def _give_up_on_silent_leader(self) -> None:
-        """Let a learner forget its leader at the time by which a voter has campaigned.
+    def give_up_on_silent_leader(self) -> None:
+        """Forget a leader that has been silent for so long that a voter would have campaigned.
 
         A leader that steps down tells nobody, so requests would go on being relayed to it.
         """
         raft = self.raft
-        is_silent = raft.election_elapsed >= 2 * raft.config.election_tick
-        if is_silent and self.cluster.status is MemberStatus.MEMBER:
-            raft.leader_id = 0  # `forget_leader` does nothing with leases; these have run out.
+        if raft.election_elapsed >= 2 * raft.config.election_tick:
+            # `forget_leader` does nothing with read leases; `lease_granted_until` protects those.
+            raft.leader_id = 0
 
     # --- the turn -----------------------------------------------------------------------------
 
@@ -622,6 +622,7 @@ class RaftLoop(NodeContext):
             term=self.raft.term,
         )
         if soft_state.leader_id:
+            self.cluster.has_had_leader = True
             self._note_election()
             self.proposals.new_leader()
             self.reads.new_leader()

@@ -50,7 +50,11 @@ class Relaying(ABC):
             raise node.cluster.no_leader_error()
         left = max(0.05, seconds - (node.loop.time() - started))
         if leader_id != node.id:
-            return await self.forward(caller, leader_id, request, left)
+            response = await self.forward(caller, leader_id, request, left)
+            if response.leader != leader_id:
+                # It has stepped down. The timer misses that while its snapshot still arrives.
+                node.give_up_on_silent_leader()
+            return response
         # This node has become the leader meanwhile.
         local = InProcessCaller(self.answers, caller.user, Account(limited=False))
         self._take(local, _for_leader(request, left), request.WhichOneof("body"))

@@ -56,7 +56,7 @@ class MembershipService(HandlerGroup):
         if node.cluster.status in OUTSIDE:
             raise node.cluster.not_member_error()
         # Once a leader has contacted it, it is added already, and only its log lags.
-        if node.cluster.status is MemberStatus.WAITING and not (node.cluster.last_leader or abort):
+        if self._view.status is MemberStatus.WAITING and not (self._view.has_had_leader or abort):
             raise AdminError(
                 Code.NOT_MEMBER,
                 f"node {node.id} is not a member yet, so it cannot change the members",

@@ -94,6 +94,7 @@ def random_facts(rng: Random) -> Facts:
         remedies=dict.fromkeys(some(rng, missing), "check its certificate"),
         unmet=unmet,
         has_data=not unmet and status is not MemberStatus.WAITING and rng.random() < 0.9,
+        has_had_leader=not unmet and rng.random() < 0.5,
         incomplete=incomplete,
         lost_voters=some(rng, IDS - {node}) if node in incomplete else (),
         longer_logs=some(rng, IDS - {node}, 0.3) if is_alone else (),
