@@ -32,6 +32,7 @@ from raftd.membership.status import phase_of
 from raftd.membership.target import (
     Kind,
     Target,
+    awaits_promotion,
     holds,
     leads_to,
     prepares,
@@ -117,7 +118,8 @@ class Checks:
     def repeats_change(self, request: MemberChangeRequest) -> bool:
         """Return whether a request asks for the change that is in progress."""
         now = self._node.raft.prs.to_conf_state()
-        is_joint_for_it = self._is_changing(now) and will_reach(request, now)
+        is_on_its_way = will_reach(request, now) or awaits_promotion(request, now)
+        is_joint_for_it = self._is_changing(now) and is_on_its_way
         return self._planned.is_recorded(request) or is_joint_for_it
 
     def _is_changing(self, now: ConfState) -> bool:

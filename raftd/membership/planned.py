@@ -25,7 +25,15 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.tolerance import assess, obstacles, own_problems
 from raftd.failpoints import hit
 from raftd.membership.roll_call import POLL_SECONDS, RollCall
-from raftd.membership.target import Kind, Target, holds, kept_as_learners, reached, target_of
+from raftd.membership.target import (
+    Kind,
+    Target,
+    awaits_promotion,
+    holds,
+    kept_as_learners,
+    reached,
+    target_of,
+)
 from raftd.state_machine.applier import Applier
 from raftd.state_machine.kv.parsing import parser
 from raftd.storage.entry_text import change_in_words
@@ -183,7 +191,7 @@ class PlannedChange:
 
     def is_begun(self, request: MemberChangeRequest, now: ConfState) -> bool:
         """Return whether a change is complete, or will complete without another request."""
-        awaited = request.kind == Kind.ADD and request.id in now.awaiting_promotion
+        awaited = awaits_promotion(request, now)
         is_reached = self.seems_reached(request, now)
         return awaited or (is_reached and not (holds(request) and now.auto_leave))
 

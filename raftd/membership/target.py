@@ -123,6 +123,11 @@ def will_reach(request: MemberChangeRequest, now: ConfState) -> bool:
     return bool(now.voters_outgoing) and reached(request, after, was_learner)
 
 
+def awaits_promotion(request: MemberChangeRequest, now: ConfState) -> bool:
+    """Return whether the request adds a node that is already a learner due for promotion."""
+    return request.kind == Kind.ADD and request.id in now.awaiting_promotion
+
+
 def prepares(plan: MemberChangeRequest | None, now: ConfState) -> bool:
     """Return whether ``now`` is the joint step that adds the new voters of ``plan`` as learners.
 

@@ -297,3 +297,19 @@ def test_a_change_of_learners_is_not_denied_after_another_one(cluster, first, se
     waiting.append(None)
     assert run.wait(65_000.0, answer.has_come)
     assert answer.error.outcome is Outcome.UNKNOWN
+
+
+@pytest.mark.parametrize("wait", [False, True])
+def test_a_repeated_add_is_not_denied_after_an_abort_that_came_too_late(cluster, wait):
+    run = cluster(2, delay_ms=10.0)
+    leader, add = run.world.nodes[1].engine, Change(kind=Change.ADD, id=4, addr="host4", wait=wait)
+    ask(run.world, 1, 60.0, member_change=add)
+    assert run.wait(1000.0, lambda: leader.unapplied("FINALIZE"))
+    run.freeze(2)
+    second = ask(run.world, 1, 60.0, member_change=add)
+    run.wait(10.0)
+    abort = ask(run.world, 1, 0.1, member_change=Change(kind=Change.ABORT))
+    assert run.wait(10_000.0, lambda: abort.has_come() and not leader.is_leader)
+    run.revive(2)
+    assert run.wait(60_000.0, lambda: second.has_come() and 4 in run.world.checker.conf.voters)
+    assert second.error is None or second.error.outcome is Outcome.UNKNOWN
