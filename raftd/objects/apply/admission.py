@@ -15,7 +15,7 @@ from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, placeholders, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, encode, parse, parse_text, text_of
-from raftd.objects.format.encoded import complete
+from raftd.objects.format.encoded import complete, defaults_in
 from raftd.objects.format.features import (
     SCHEMAS_VERSION,
     ProbeRefused,
@@ -507,7 +507,9 @@ def classes_within_keys(row: bytes) -> set[tuple[str, str]]:
     """Pair the class of each instance in a plain set or a key with the classes inside it."""
     data = parse(complete(row))  # A hash also gets the fields that have their default.
     keys = (one for one, is_key in _walk(data, None, False) if is_key)
-    return {(key.name, inner.name) for key in keys for inner, _ in _walk(key.data, None, False)}
+    pairs = {(key.name, inner.name) for key in keys for inner, _ in _walk(key.data, None, False)}
+    # Members decode the default of a field that is not recorded yet, before they drop it.
+    return pairs.union(*map(classes_within_keys, defaults_in(row)))
 
 
 def _hashed_in(row: bytes) -> Iterator[Any]:

@@ -30,6 +30,11 @@ def without_defaults(data: bytes) -> bytes:
     return data.replace(EXACT_BYTES, b"")  # A member that lacks the class cannot add it.
 
 
+def defaults_in(data: bytes) -> list[bytes]:
+    """Return the JSON of the fields that are kept apart as defaults, without repetitions."""
+    return [json.loads(part[1:])[TAG][1].encode() for part in set(_DEFAULTS_PART.findall(data))]
+
+
 def complete(row: bytes) -> bytes:
     """Return stored JSON with all recorded fields, for a reader that has no schemas."""
     if CLASS_BYTES not in row:

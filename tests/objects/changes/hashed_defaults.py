@@ -51,11 +51,21 @@ class Part(raftd.Replicated):
     def __init__(self): self.rules = {rule}
 """
 _VALUES = "{rule}", "[{rule: 1}]", "{(rule, 2)}", "Part()", "raftd.ReplicatedQueue([{rule}])"
+_HOLDER = """
+@raftd.storable
+@dataclasses.dataclass(frozen=True)
+class {}:
+    name: str = ""
+"""
+_HOLDERS = "Inner()", "{Inner()}", "Outer()"
+_FIELDS = "rule", *_DEFAULTS[:2]
 
 
 def trials():
     for each in product(("a field", "a default", "a new class"), _VALUES, _HOOKS):
         yield "A new attribute has a new class in {}: {} ({}).".format(*each), run_initial, each
+    for each in product(_HOLDERS, _FIELDS, _HOOKS):
+        yield "A new attribute {} has a new field {} ({}).".format(*each), run_field, each
     for each in product(_DEFAULTS, _HOOKS):
         yield "A new class has a new member in {} ({}).".format(*each), run_new, each
     fates = "replaced", "replaced in a key", "replaced without a hash", "removed"
@@ -95,6 +105,19 @@ def run_initial(place, value, hooks):
         later = later.replace("kind: Kind", "kind: object = Color.RED")
     # No member runs the hash of a class that it lacks, so only a collection may wait for that.
     _roll(cluster, later, may_wait=not is_new or "Queue" in value)
+    if any(node.machine.state.unstored for node in cluster.nodes):
+        raise Wrong("the initial value is never stored")
+
+
+def run_field(value, default, hooks):
+    source = _release("A", "", "", hooks)
+    inner, outer = _HOLDER.format("Inner"), _HOLDER.format("Outer")
+    cluster = Cluster(source + inner + outer)
+    later = source.replace("self.queued,", f"self.new = {value}; self.queued,") + _INITIAL
+    later = later.replace("Kind =", _COLOR + "Kind =").replace(": Kind", ": object = Color.RED")
+    later += f"{inner}    new: object = {default}{outer}    new: object = Inner()"
+    # Older members drop the field, so they hash only the sets inside it.
+    _roll(cluster, later, may_wait="frozenset" in default)
     if any(node.machine.state.unstored for node in cluster.nodes):
         raise Wrong("the initial value is never stored")
 
