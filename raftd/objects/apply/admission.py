@@ -133,6 +133,8 @@ class _Admission:
             if schema.family == schemas.FLAG:
                 yield self._named_bit(name, schema, own[name])
             yield from self._changed_aliases(name, schema, own[name])
+            if name in declared and schema.family not in schemas.RECORDS:
+                yield _without_objects(self._unhashable_default, declared[name], schema)
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield _without_objects(self._changed_hooks, form)
             for key, error in form.failures.items() if form else ():
@@ -381,7 +383,7 @@ class _Admission:
                     f"{name} lacks {key}, which a value in {where} has; declare it again, and"
                     " change those values before you remove it"
                 )
-            return _without_objects(self._unhashable_default, name, key)
+            return ""
         if part.is_compared and not part.is_added:  # Code from before an added one may return.
             is_default = _test_for(part.default)
             for where, stored, is_key in self._instances(name):
@@ -392,14 +394,21 @@ class _Admission:
                     )
         return ""
 
-    def _unhashable_default(self, name: str, key: str) -> str:
-        """Try the former defaults that keys and carried fields are still compared with."""
+    def _unhashable_default(self, form: classes.Form, schema: Schema) -> str:
+        """Try the former defaults that keys and carried fields are still compared with.
+
+        The hash may change in any release after the one that has removed a member.
+        """
+        name = form.name
+        if not (gone := {*schema.parts, *schema.aliases} - form.name_set):
+            return ""
         for owner in sorted(self._recorded.keys() & classes.BY_NAME.copy()):
             record = self._recorded[owner]
             for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
                 # Even a class without a hash enters keys, through hooks or ``hash=False``.
                 for text in part.values() if part.is_retired or part.is_implied else ():
-                    if any(_instances_in(name, text)) and tried(parse_text, text) is None:
+                    used = {k for one in _instances_in(name, text) for k in _parts_in(one, schema)}
+                    if (key := min(used & gone, default="")) and tried(parse_text, text) is None:
                         return (
                             f"{name} lacks {key}, without which a set or a key in a former default"
                             f" of {owner}.{field} cannot be read; declare it again, or let __hash__"
@@ -409,14 +418,7 @@ class _Admission:
 
     def _holder_of(self, name: str, schema: Schema, key: str) -> str:
         """Return an attribute or a default that needs this member or version of a class."""
-
-        def has_it(stored: Stored) -> bool:
-            if schema.family == schemas.HOOKS:
-                return classes.version_name(stored.notes.get(VERSION, 1)) == key
-            notes = normalize(stored, {}, schema, json.loads).notes
-            return bool(key in notes[NAMES] if NAMES in notes else stored.data == key)
-
-        return self._find(name, has_it)
+        return self._find(name, lambda stored: key in _parts_in(stored, schema))
 
     def _find(self, name: str, has_it: Callable[[Stored], bool]) -> str:
         """Return an attribute or a default with such an instance of a class."""
@@ -501,6 +503,14 @@ def _instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:
     for text in defaults:
         if text and TAG in text:
             yield from (one for one, _ in _walk(json.loads(text), name, False))
+
+
+def _parts_in(stored: Stored, schema: Schema) -> list[str]:
+    """Return the members of an enum, or the version of hooks, that a value needs."""
+    if schema.family == schemas.HOOKS:
+        return [classes.version_name(stored.notes.get(VERSION, 1))]
+    notes = normalize(stored, {}, schema, json.loads).notes
+    return [each for each in notes.get(NAMES, [stored.data]) if type(each) is str]
 
 
 def classes_within_keys(row: bytes) -> set[tuple[str, str]]:

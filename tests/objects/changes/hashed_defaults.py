@@ -69,9 +69,9 @@ def trials():
     for each in product(_DEFAULTS, _HOOKS):
         yield "A new class has a new member in {} ({}).".format(*each), run_new, each
     fates = "replaced", "replaced in a key", "replaced without a hash", "removed"
-    for each in product(fates, _DEFAULTS, _HOOKS):
+    for each in product(("before", "after"), fates, _DEFAULTS, _HOOKS):
         yield (
-            "A member is removed after its default was {}: {} ({}).".format(*each),
+            "A member is removed {} a hash uses it; its default was {}: {} ({}).".format(*each),
             run_former,
             each,
         )
@@ -122,14 +122,18 @@ def run_field(value, default, hooks):
         raise Wrong("the initial value is never stored")
 
 
-def run_former(fate, *form):
+def run_former(order, fate, *form):
     releases = [_release(*each, *form) for each in (("A B", "B"), ("A B", "A"), ("A", "A"))]
     if is_key := fate == "replaced in a key":
         releases = [each.replace("dataclass\n", "dataclass(frozen=True)\n") for each in releases]
     if fate == "removed":
         releases[1:] = [each.partition("    rules:")[0] for each in releases[1:]]
-    cluster, last = Cluster(releases[0]), releases[2]
-    _roll(cluster, releases[1])
+    *earlier, last = releases
+    if order == "before":
+        earlier = [each.replace("self.kind.name", "self.kind") for each in releases]
+    cluster = Cluster(earlier[0])
+    for source in earlier[1:]:
+        _roll(cluster, source)
     first = cluster.nodes[0]
     disk = first.checkpoint()
     try:
