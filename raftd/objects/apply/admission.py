@@ -133,8 +133,6 @@ class _Admission:
             if schema.family == schemas.FLAG:
                 yield self._named_bit(name, schema, own[name])
             yield from self._changed_aliases(name, schema, own[name])
-            if name in declared and schema.family not in schemas.RECORDS:
-                yield _without_objects(self._unhashable_default, declared[name], schema)
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield _without_objects(self._changed_hooks, form)
             for key, error in form.failures.items() if form else ():
@@ -152,6 +150,10 @@ class _Admission:
                     yield self._hidden_extra(name, key)
             if isinstance(form, classes.Record) and schema.family == schemas.DATACLASS:
                 yield from self._name_clashes(form, schema, own[name])
+        # Last, since the removal of a member that is still in use has better advice.
+        for name in sorted(self._recorded.keys() & declared.keys() & own.keys()):
+            if self._recorded[name].family in schemas.RECORDS:
+                yield from self._unhashable_defaults(name, self._recorded[name], own[name])
 
     def _returning(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         """Check a class or a field that no member has had for a while; its values have stayed."""
@@ -394,27 +396,15 @@ class _Admission:
                     )
         return ""
 
-    def _unhashable_default(self, form: classes.Form, schema: Schema) -> str:
-        """Try the former defaults that keys and carried fields are still compared with.
-
-        The hash may change in any release after the one that has removed a member.
-        """
-        name = form.name
-        if not (gone := {*schema.parts, *schema.aliases} - form.name_set):
-            return ""
-        for owner in sorted(self._recorded.keys() & classes.BY_NAME.copy()):
-            record = self._recorded[owner]
-            for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
-                # Even a class without a hash enters keys, through hooks or ``hash=False``.
-                for text in part.values() if part.is_retired or part.is_implied else ():
-                    used = {k for one in _instances_in(name, text) for k in _parts_in(one, schema)}
-                    if (key := min(used & gone, default="")) and tried(parse_text, text) is None:
-                        return (
-                            f"{name} lacks {key}, without which a set or a key in a former default"
-                            f" of {owner}.{field} cannot be read; declare it again, or let __hash__"
-                            f" and __eq__ use the {name} itself instead of its attributes"
-                        )
-        return ""
+    def _unhashable_defaults(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
+        """Try the former defaults that keys and carried fields are still compared with."""
+        for key, part in schema.parts.items():
+            mine = own.parts.get(key)
+            # Even a class without a hash enters keys, through hooks or ``hash=False``.
+            if mine is None or part.is_retired or part.is_implied:
+                # An unchanged program must start, even if it cannot read its own default.
+                for text in sorted({*part.values()} - {*(mine.values() if mine else ())}):
+                    yield _without_objects(_unhashable, text, f"{name}.{key}")
 
     def _holder_of(self, name: str, schema: Schema, key: str) -> str:
         """Return an attribute or a default that needs this member or version of a class."""
@@ -503,6 +493,24 @@ def _instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:
     for text in defaults:
         if text and TAG in text:
             yield from (one for one, _ in _walk(json.loads(text), name, False))
+
+
+def _unhashable(default: str, field: str) -> str:
+    """Return why the sets and keys of a former default cannot be made; else empty."""
+    hashed = {one.name for one, is_key in _walk(json.loads(default), None, False) if is_key}
+    # A program may import a class only at times.
+    if hashed and hashed <= classes.BY_NAME.keys():
+        try:
+            parse_text(default)
+        except classes.HOST_FAULTS:
+            raise
+        except Exception as error:
+            return (
+                f"a set or a key in a former default of {field}, which values are still compared"
+                f" with, cannot be read ({error!r:.200}); declare again what it needs, or let"
+                f" __hash__ and __eq__ accept the items of {default:.300}"
+            )
+    return ""
 
 
 def _parts_in(stored: Stored, schema: Schema) -> list[str]:

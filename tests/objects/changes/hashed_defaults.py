@@ -69,6 +69,8 @@ def trials():
     for each in product(_DEFAULTS, _HOOKS):
         yield "A new class has a new member in {} ({}).".format(*each), run_new, each
     fates = "replaced", "replaced in a key", "replaced without a hash", "removed"
+    for each in product(("replaced", "removed"), _DEFAULTS[:2], _HOOKS):
+        yield "A new hash rejects a default that was {}: {} ({}).".format(*each), run_strict, each
     for each in product(("before", "after"), fates, _DEFAULTS, _HOOKS):
         yield (
             "A member is removed {} a hash uses it; its default was {}: {} ({}).".format(*each),
@@ -120,6 +122,25 @@ def run_field(value, default, hooks):
     _roll(cluster, later, may_wait="frozenset" in default)
     if any(node.machine.state.unstored for node in cluster.nodes):
         raise Wrong("the initial value is never stored")
+
+
+def run_strict(fate, *form):
+    later = _release("A", "A", *form)
+    lenient = "self.kind.name", "self.kind"
+    cluster = Cluster(later.replace("Rule(Kind.A)", "Rule(None)").replace(*lenient))
+    later = later.partition("    rules:")[0] if fate == "removed" else later
+    first = cluster.nodes[0]
+    disk = first.checkpoint()
+    try:
+        first.start(Program(later), disk)
+    except Refused as error:
+        if "__hash__" not in str(error) or "Policy.rules" not in str(error):
+            raise Wrong(f"refused: {error}") from None
+        first.start(Program(later.replace(*lenient)), disk)
+    module = cluster.nodes[1].program.enter()
+    cluster.call(cluster.nodes[1], "unique.add", module.User(module.Policy()))
+    if cluster.running() != cluster.nodes:
+        raise Wrong(f"a member has stopped: {first.failure}")
 
 
 def run_former(order, fate, *form):
