@@ -11,7 +11,7 @@ from raftd.duties.conditions import Conditions
 from raftd.membership import sightings
 from raftd.membership.contacts import Contacts
 from raftd.membership.reach import Explanation
-from raftd.transport.links import Link, Outbound
+from raftd.transport.links import SILENT_CHECKS, Link, Outbound
 from raftd.transport.refusals import Refusals
 
 CHECK_SECONDS: Final = 1.0
@@ -58,7 +58,9 @@ class Diagnosis:
         # The others notice the end of a process as soon as this node does, give or take a check.
         since = link.state.since + CHECK_SECONDS
         contact = self._contacts.get(peer_id)
-        connects = contact and contact.connection is not None and contact.heard > since
+        # The connection of a process that has frozen since then stays open.
+        lately = max(since, self.node.loop.time() - SILENT_CHECKS * CHECK_SECONDS)
+        connects = contact and contact.connection is not None and contact.heard > lately
         if connects or self.conditions.heard_of(peer_id, since):
             return f"node {peer_id} runs: {link_advice(self.node.id, peer_id)}"
         return ""

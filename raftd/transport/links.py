@@ -39,7 +39,7 @@ from raftwire.peer import Expectations, Hello, PeerFrame, RefusedByPeer
 _REMOVED_GRACE_SECONDS: Final = 3.0
 """Seconds to keep the link to a removed member, so that it learns of its removal."""
 
-_SILENT_CHECKS: Final = 3
+SILENT_CHECKS: Final = 3
 """A peer counts as unreachable after this many once-a-second checks without a frame."""
 _VETTED_PROTOCOL: Final = 2
 """From this peer protocol on, the number proves compatibility: 0.1a and 0.1b both speak 1."""
@@ -423,11 +423,11 @@ class Link:
         self._silent_checks = self._silent_checks + 1 if heard == self._heard or self.held else 0
         self._heard = heard
         self._sent.age()
-        if self._silent_checks == _SILENT_CHECKS and self.held and self._dialer is not None:
+        if self._silent_checks == SILENT_CHECKS and self.held and self._dialer is not None:
             self._not_reached(_FIRST_RELEASE, _FIRST_RELEASE_ADVICE)
-        if self._silent_checks == _SILENT_CHECKS and self.state.reachable:
+        if self._silent_checks == SILENT_CHECKS and self.state.reachable:
             self._not_reached("connected, but silent", _SILENT_ADVICE)
-            self.state.since -= _SILENT_CHECKS  # The silence began that many seconds ago.
+            self.state.since -= SILENT_CHECKS  # The silence began that many seconds ago.
 
     def heard_again(self) -> None:
         """Mark the link as up again after a frame from the peer."""

@@ -273,3 +273,16 @@ def test_a_new_leader_first_applies_the_entries_in_its_log(cluster):
     assert 4 not in leader.raft.prs.ids()
     reply = done(run, at=leader.id, kind=Change.DEMOTE, id=1)
     assert (list(reply.before.learners), list(reply.after.learners)) == ([4], [1, 4])
+
+
+def test_a_member_that_was_heard_over_a_one_way_link_is_not_said_to_run_for_ever(cluster):
+    run = cluster()
+
+    def is_said_to_run():
+        return "node 3 runs" in run.world.nodes[1].engine.cluster.facts().remedies.get(3, "")
+
+    run.sever({(1, 3), (2, 3)})
+    assert run.wait(10_000.0, is_said_to_run)
+    assert not run.wait(10_000.0, lambda: not is_said_to_run())
+    run.freeze(3)
+    assert run.wait(10_000.0, lambda: not is_said_to_run())

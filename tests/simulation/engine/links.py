@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from raft.eraftpb import Message
 from raftd.transport.inbound import Session
-from raftd.transport.links import _SILENT_ADVICE, _SILENT_CHECKS, Link, LinkState, Outbound
+from raftd.transport.links import _SILENT_ADVICE, SILENT_CHECKS, Link, LinkState, Outbound
 from raftwire.errors import Code, HelloRefused
 from raftwire.peer import (
     Hello,
@@ -81,7 +81,7 @@ class SimLink(Link):
         self._heard = heard
         state = self.state
         lossless = self._node.world.settings.profile
-        if lossless and state.reachable and self._silent_checks >= _SILENT_CHECKS:
+        if lossless and state.reachable and self._silent_checks >= SILENT_CHECKS:
             self.silent, state.reachable = True, False
             state.error, state.advice = "connected, but silent", _SILENT_ADVICE
             self._owner.link_lost(self.peer_id)
