@@ -134,8 +134,12 @@ class Membership:
                 return reply
         except AdminError as error:
             denies = error.code == Code.CANCELLED and error.outcome is Outcome.NOT_APPLIED
-            if denies and repeats and not request.repeats_after:
-                await self._require_aborted(request, deadline, arrival)
+            if denies and not request.repeats_after:
+                if repeats:
+                    await self._require_aborted(request, deadline, arrival)
+                elif self.checks.repeats_change(request) or self.planned.is_in_doubt(request):
+                    # It has waited for an equal request, whose plan was not applied yet.
+                    raise _may_go_on() from error
             raise
 
     async def _require_aborted(
@@ -147,12 +151,7 @@ class Membership:
         now = node.cluster.configuration()
         is_done = request.kind != Kind.FINALIZE and self.planned.reached(request, now)
         if goes_on() or is_done or may_be_finalized_after(node, arrival.applied):
-            raise AdminError(
-                Code.CANCELLED,
-                "an abort has ended this request, but may not have ended the change in progress",
-                hint="see `raftctl member status`",
-                outcome=Outcome.UNKNOWN,
-            )
+            raise _may_go_on()
 
     async def _attempt(
         self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
@@ -361,6 +360,15 @@ class Membership:
             facts = await self._roll_call(voters | {*before.voters_outgoing}, deadline)
             judge_outcome(reply, facts, voters)
         return reply
+
+
+def _may_go_on() -> AdminError:
+    return AdminError(
+        Code.CANCELLED,
+        "an abort has ended this request, but may not have ended the change in progress",
+        hint="see `raftctl member status`",
+        outcome=Outcome.UNKNOWN,
+    )
 
 
 def _plan_of(request: MemberChangeRequest) -> MemberChangeRequest:

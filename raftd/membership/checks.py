@@ -118,8 +118,9 @@ class Checks:
     def repeats_change(self, request: MemberChangeRequest) -> bool:
         """Return whether a request asks for the change that is in progress."""
         now = self._node.raft.prs.to_conf_state()
-        is_on_its_way = will_reach(request, now) or awaits_promotion(request, now)
-        is_joint_for_it = self._is_changing(now) and is_on_its_way
+        if awaits_promotion(request, now):  # An add outlasts its plan and its joint step.
+            return True
+        is_joint_for_it = self._is_changing(now) and will_reach(request, now)
         return self._planned.is_recorded(request) or is_joint_for_it
 
     def _is_changing(self, now: ConfState) -> bool:

@@ -38,7 +38,7 @@ from raftd.state_machine.applier import Applier
 from raftd.state_machine.kv.parsing import parser
 from raftd.storage.entry_text import change_in_words
 from raftwire.envelope import CONTROL, pack_origin
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError, Code, Outcome
 from raftwire.peer import ControlCommand
 from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.peer_pb2 import MemberInfo, PlanChange
@@ -83,6 +83,8 @@ class PlannedChange:
         self._holders = 0
         self._recording = 0  # The calls of `record` that wait for their entry.
         self._abandoned = (0, 0)  # The term and the last index when one of them gave up.
+        # The last plan whose entry had an unknown outcome, and the last index at that time.
+        self._in_doubt: tuple[MemberChangeRequest | None, int] = (None, 0)
         self.roll_call = RollCall(node)
         self.recorded_at = -math.inf  # When this node first saw the latest plan, in loop time.
         self._seen = (0, 0, "")  # The term that this node leads, the configuration, and the plan.
@@ -176,10 +178,12 @@ class PlannedChange:
 
     def is_recorded(self, request: MemberChangeRequest) -> bool:
         """Return whether this is the recorded change, ignoring addresses and safety flags."""
-        planned = self.request
-        if planned is None or holds(planned) != holds(request):
-            return False
-        return change_in_words(planned) == change_in_words(request)
+        return _is_same(self.request, request)
+
+    def is_in_doubt(self, request: MemberChangeRequest) -> bool:
+        """Return whether an earlier request has left an entry for this change that may commit."""
+        plan, index = self._in_doubt
+        return self._node.raft.raft_log.applied < index and _is_same(plan, request)
 
     def reached(self, request: MemberChangeRequest, now: ConfState) -> bool:
         """Return whether the configuration ``now`` already satisfies a request."""
@@ -227,9 +231,11 @@ class PlannedChange:
         try:
             # Under a later leader the configuration may no longer be the one that was checked.
             applied = await node.proposals.control(command, seconds, local=True)
-        except (AdminError, asyncio.CancelledError):
+        except (AdminError, asyncio.CancelledError) as error:
             # The entry may outlive its request: in the log, or held back during a handover.
             self._abandoned = node.leading_term, node.raft.raft_log.last_index()
+            if not isinstance(error, AdminError) or error.outcome is Outcome.UNKNOWN:
+                self._in_doubt = request, node.raft.raft_log.last_index()
             if self._recording == 1:
                 gone = AdminError(Code.CANCELLED, "the request has ended")
                 node.proposals.withdraw(lambda held: held == command, gone)
@@ -406,3 +412,9 @@ class PlannedChange:
     def _context(self, info: MemberInfo) -> bytes:
         origin = pack_origin(CONTROL, self._node.id, self._node.incarnation, 0)
         return origin + info.SerializeToString(deterministic=True)
+
+
+def _is_same(plan: MemberChangeRequest | None, request: MemberChangeRequest) -> bool:
+    if plan is None or holds(plan) != holds(request):
+        return False
+    return change_in_words(plan) == change_in_words(request)

@@ -299,17 +299,35 @@ def test_a_change_of_learners_is_not_denied_after_another_one(cluster, first, se
     assert answer.error.outcome is Outcome.UNKNOWN
 
 
+def repeat_and_abort_in_vain(run, request):
+    """Return the answer to a request that an abort overtakes while node 2 is frozen."""
+    answer = ask(run.world, 1, 60.0, member_change=request)
+    run.wait(10.0)
+    abort = ask(run.world, 1, 0.1, member_change=Change(kind=Change.ABORT))
+    assert run.wait(10_000.0, lambda: abort.has_come() and not run.world.nodes[1].engine.is_leader)
+    run.revive(2)
+    assert run.wait(60_000.0, lambda: answer.has_come() and 4 in run.world.checker.conf.voters)
+    return answer
+
+
+@pytest.mark.parametrize("step", ["FINALIZE", "SIMPLE"])
 @pytest.mark.parametrize("wait", [False, True])
-def test_a_repeated_add_is_not_denied_after_an_abort_that_came_too_late(cluster, wait):
+def test_a_repeated_add_is_not_denied_after_an_abort_that_came_too_late(cluster, wait, step):
     run = cluster(2, delay_ms=10.0)
     leader, add = run.world.nodes[1].engine, Change(kind=Change.ADD, id=4, addr="host4", wait=wait)
     ask(run.world, 1, 60.0, member_change=add)
-    assert run.wait(1000.0, lambda: leader.unapplied("FINALIZE"))
+    assert run.wait(1000.0, lambda: leader.unapplied(step))
     run.freeze(2)
-    second = ask(run.world, 1, 60.0, member_change=add)
-    run.wait(10.0)
-    abort = ask(run.world, 1, 0.1, member_change=Change(kind=Change.ABORT))
-    assert run.wait(10_000.0, lambda: abort.has_come() and not leader.is_leader)
-    run.revive(2)
-    assert run.wait(60_000.0, lambda: second.has_come() and 4 in run.world.checker.conf.voters)
+    second = repeat_and_abort_in_vain(run, add)
+    assert second.error is None or second.error.outcome is Outcome.UNKNOWN
+
+
+@pytest.mark.parametrize("seconds", [0.1, 60.0])
+def test_a_repeated_request_is_not_denied_while_its_plan_is_in_flight(cluster, seconds):
+    run = cluster(2, delay_ms=10.0)
+    request = Change(kind=Change.ADD_VOTER, id=4, addr="host4")
+    ask(run.world, 1, seconds, member_change=request)
+    assert run.wait(1000.0, lambda: not run.world.nodes[1].planned.is_current())
+    run.freeze(2)
+    second = repeat_and_abort_in_vain(run, request)
     assert second.error is None or second.error.outcome is Outcome.UNKNOWN
