@@ -421,6 +421,9 @@ class RaftLoop(NodeContext):
                 self.raft.tick_without_campaign()
             else:
                 self.raw.tick()
+                if not (self.raft.election_elapsed or self.is_leader):
+                    # The timer has run out. The core restarts it even if it declines to campaign.
+                    self.raft.leader_id = 0
             if not receiving:
                 self.give_up_on_silent_leader()
 

@@ -90,3 +90,36 @@ def test_a_node_that_an_abort_has_dropped_asks_to_be_added_again(cluster, misses
     wait_for("node 3 to give up on its leader", has_given_up)
     raftctl("member", "add", "3", cluster[3].address, node=cluster[1])
     cluster.catch_up()
+
+
+HANG_BEFORE_A_CHANGE = """
+import threading
+from raftd.consensus import flush, loop
+
+def hang(self, _flush=flush.Flusher._flush):
+    if self._done.__self__.raft.has_unapplied_committed():
+        threading.Event().wait()
+    return _flush(self)
+
+flush.Flusher._flush, loop.INLINE_SECONDS_MAX = hang, -1
+"""
+
+
+def test_a_voter_that_has_yet_to_apply_a_change_gives_up_on_its_leader(cluster):
+    raftctl("member", "promote", "2", "--wait", node=cluster[1])
+    cluster.catch_up([1, 2])
+    cluster[2].terminate()
+    cluster[2].customize(HANG_BEFORE_A_CHANGE)
+    cluster.start(2)
+    with cluster[1].client(DEADLINE) as client:
+        client.transfer_leader(1)
+        client.member_add_learner(3, cluster[3].address, no_wait=True)
+
+    def is_held_up():
+        begin = cluster[1].status().config
+        return begin.joint and cluster[2].status().commit >= begin.index
+
+    wait_for("node 2 to learn that the change is committed", is_held_up)
+    wait_for("node 1 to step down", lambda: not cluster[1].status().leader)
+    wait_for("node 2 to give up on its leader", lambda: not cluster[2].status().leader)
+    wait_for("the silence to show", lambda: cluster[2].status().leader_contact_ms > 1500)
