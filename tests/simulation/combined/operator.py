@@ -53,6 +53,7 @@ class Operator(Mechanism):
     def __init__(self, run):
         super().__init__(run)
         self._changes = 0  # The number of commands other than aborts.
+        self._latest = ""  # The last of them, in words.
         self._unanswered = {}  # Their nodes and incarnations, by number.
         self._overlaps = False  # Whether the last of them came during another change.
         self._aborted = None  # The configuration at the last ABORTED.
@@ -189,6 +190,7 @@ class Operator(Mechanism):
         self.run.tell(f"at node {node_id}: {change_in_words(command)}{flags}")
         if command.kind != Change.ABORT:
             self._changes += 1
+            self._latest = change_in_words(command)
             self._overlaps = self.is_in_force() or not self._is_only_change(self._changes)
             self._aborted = None
             self._unanswered[self._changes] = node_id, self.world.nodes[node_id].incarnation
@@ -274,6 +276,9 @@ class Operator(Mechanism):
         self._aborted = conf
 
     def at_moment(self):
+        plan = self._plan()
+        if plan and plan.kind != Change.FINALIZE and change_in_words(plan) != self._latest:
+            self._overlaps = True  # Its entry has outlived its command.
         before, conf = self._aborted, self._conf()
         # Learners that an earlier `member add` has marked are still promoted.
         if before and (
