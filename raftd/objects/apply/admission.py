@@ -397,14 +397,15 @@ class _Admission:
         return ""
 
     def _unhashable_defaults(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
-        """Try the former defaults that keys and carried fields are still compared with."""
+        """Try the former defaults that methods, keys and carried fields still use."""
         for key, part in schema.parts.items():
             mine = own.parts.get(key)
             # Even a class without a hash enters keys, through hooks or ``hash=False``.
-            if mine is None or part.is_retired or part.is_implied:
-                # An unchanged program must start, even if it cannot read its own default.
-                for text in sorted({*part.values()} - {*(mine.values() if mine else ())}):
-                    yield _without_objects(_unhashable, text, f"{name}.{key}")
+            uses_first = mine is None or part.is_retired or part.is_implied
+            texts = (part if uses_first else part._replace(first=None)).values()
+            # An unchanged program must start, even if it cannot read its own default.
+            for text in sorted({*texts} - {*(mine.values() if mine else ())}):
+                yield _without_objects(_unhashable, text, f"default of {name}.{key}")
 
     def _holder_of(self, name: str, schema: Schema, key: str) -> str:
         """Return an attribute or a default that needs this member or version of a class."""
@@ -495,7 +496,7 @@ def _instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:
             yield from (one for one, _ in _walk(json.loads(text), name, False))
 
 
-def _unhashable(default: str, field: str) -> str:
+def _unhashable(default: str, what: str) -> str:
     """Return why the sets and keys of a former default cannot be made; else empty."""
     hashed = {one.name for one, is_key in _walk(json.loads(default), None, False) if is_key}
     # A program may import a class only at times.
@@ -506,8 +507,8 @@ def _unhashable(default: str, field: str) -> str:
             raise
         except Exception as error:
             return (
-                f"a set or a key in a former default of {field}, which values are still compared"
-                f" with, cannot be read ({error!r:.200}); declare again what it needs, or let"
+                f"a set or a key in a former {what}, which calls still use,"
+                f" cannot be read ({error!r:.200}); declare again what it needs, or let"
                 f" __hash__ and __eq__ accept the items of {default:.300}"
             )
     return ""

@@ -59,6 +59,29 @@ class {}:
 """
 _HOLDERS = "Inner()", "{Inner()}", "Outer()"
 _FIELDS = "rule", *_DEFAULTS[:2]
+_MAKERS = {
+    "a factory": """
+@raftd.storable
+@dataclasses.dataclass
+class Made:
+    rules: set = dataclasses.field(default_factory=lambda: {Rule(None if OLD else Kind.A)})
+""",
+    "a model": """
+import pydantic
+
+@raftd.storable
+class Made(pydantic.BaseModel):
+    rules: dict = pydantic.Field(default_factory=lambda: {Rule(None if OLD else Kind.A): 1})
+""",
+}
+_MAKING = """
+class Root(raftd.Replicated):
+    def __init__(self): self.made = Made()
+    @raftd.replicated
+    def make(self): self.made = Made()
+    @raftd.replicated
+    def clear(self): self.made.rules.clear()
+"""
 
 
 def trials():
@@ -77,6 +100,8 @@ def trials():
             run_former,
             each,
         )
+    for each in product(_MAKERS, _HOOKS):
+        yield "A new hash rejects what a method gets from {} ({}).".format(*each), run_made, each
 
 
 def _release(members, member, default, hooks):
@@ -171,3 +196,33 @@ def run_former(order, fate, *form):
         cluster.call(first, "unique.add", module.User(module.Policy(ttl=1)))
     else:
         cluster.call(first, "unique.add" if is_key else "queued.put", module.Policy(ttl=1))
+
+
+def _upgrade_first(cluster, source):
+    """Start a release on one member, with a lenient hash if the error advises that."""
+    first = cluster.nodes[0]
+    disk = first.checkpoint()
+    try:
+        first.start(Program(source), disk)
+    except Refused as error:
+        if "__hash__" not in str(error):
+            raise Wrong(f"refused: {error}") from None
+        first.start(Program(source.replace("self.kind.name", "self.kind")), disk)
+
+
+def _apply_on_all(cluster, *call):
+    cluster.call(cluster.nodes[1], *call)
+    if cluster.running() != cluster.nodes:
+        raise Wrong(f"a member has stopped: {cluster.nodes[0].failure}")
+
+
+def run_made(maker, hooks):
+    source = _release("A", "", "", hooks) + _MAKERS[maker] + _MAKING
+    cluster = Cluster("OLD = True" + source.replace("self.kind.name", "self.kind"))
+    _apply_on_all(cluster, "clear")
+    _upgrade_first(cluster, "OLD = False" + source)
+    _apply_on_all(cluster, "make")
+    _apply_on_all(cluster, "clear")
+    _roll(cluster, "OLD = False" + source.replace("self.kind.name", "self.kind"))
+    _roll(cluster, "OLD = False" + source)
+    _apply_on_all(cluster, "make")
