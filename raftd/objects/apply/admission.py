@@ -498,9 +498,10 @@ def _instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:
 
 def _unhashable(default: str, what: str) -> str:
     """Return why the sets and keys of a former default cannot be made; else empty."""
-    hashed = {one.name for one, is_key in _walk(json.loads(default), None, False) if is_key}
+    hashed = [one for one, is_key in _walk(json.loads(default), None, False) if is_key]
     # A program may import a class only at times.
-    if hashed and hashed <= classes.BY_NAME.keys():
+    has_all = all(one.name in classes.BY_NAME for one in hashed)
+    if hashed and (has_all or any(map(_lacks_part, hashed))):
         try:
             parse_text(default)
         except classes.HOST_FAULTS:
@@ -512,6 +513,14 @@ def _unhashable(default: str, what: str) -> str:
                 f" __hash__ and __eq__ accept the items of {default:.300}"
             )
     return ""
+
+
+def _lacks_part(stored: Stored) -> bool:
+    """Return whether a declared class lacks a member or a version that a value needs."""
+    form, schema = classes.BY_NAME.get(stored.name), applying.schemas.get(stored.name)
+    if form is None or schema is None or schema.family in schemas.RECORDS:
+        return False
+    return not form.name_set.issuperset(_parts_in(stored, schema))
 
 
 def _parts_in(stored: Stored, schema: Schema) -> list[str]:

@@ -102,6 +102,8 @@ def trials():
         )
     for each in product(_MAKERS, _HOOKS):
         yield "A new hash rejects what a method gets from {} ({}).".format(*each), run_made, each
+    for each in product(("Rule(Kind.B), Color.RED", "(Rule(Kind.B), Color.RED)"), _HOOKS):
+        yield "A member and a class of {} are removed ({}).".format(*each), run_both, each
 
 
 def _release(members, member, default, hooks):
@@ -226,3 +228,15 @@ def run_made(maker, hooks):
     _roll(cluster, "OLD = False" + source.replace("self.kind.name", "self.kind"))
     _roll(cluster, "OLD = False" + source)
     _apply_on_all(cluster, "make")
+
+
+def run_both(items, hooks):
+    def release(members, default):
+        return _release(members, "A", default, hooks)
+
+    with_color = "Kind =", _COLOR + "Kind ="
+    cluster = Cluster(release("A B", f"frozenset([{items}])").replace(*with_color))
+    _roll(cluster, release("A B", "()").replace(*with_color))
+    _upgrade_first(cluster, release("A", "()"))
+    module = cluster.nodes[1].program.enter()
+    _apply_on_all(cluster, "unique.add", module.User(module.Policy()))
