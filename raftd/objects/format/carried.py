@@ -337,7 +337,7 @@ def _hashing(original: Any) -> Callable[[Any], int]:
             value = carried.values[name]
             code = _hash_of_field(value)
             # It may equal the default although it is stored otherwise, as 0.00 and 0 are.
-            if code != _hash_of_field(default) or not _are_equal_in_method(value, default):
+            if not _equals_default(value, code, default):
                 own = hash((own, name, code))
         return own
 
@@ -351,12 +351,14 @@ def _hash_of_field(value: Any) -> int | None:
         return None
 
 
-def _are_equal_in_method(one: Any, other: Any) -> bool:
+def _equals_default(value: Any, code: int | None, default: Any) -> bool:
     """Compare as a method would, since a hash is the same everywhere; False if that fails."""
     outer = applying.version, applying.fills_container, applying.lacking
-    applying.version, applying.fills_container = applying.version or 1, False
     try:
-        return bool(_unlisted(operator.eq, one, other))
+        if code != _hash_of_field(default):  # A later hash may reject the former default.
+            return False
+        applying.version, applying.fills_container = applying.version or 1, False
+        return bool(_unlisted(operator.eq, value, default))
     except classes.HOST_FAULTS:
         raise
     except Exception:

@@ -104,6 +104,8 @@ def trials():
         yield "A new hash rejects what a method gets from {} ({}).".format(*each), run_made, each
     for each in product(("Rule(Kind.B), Color.RED", "(Rule(Kind.B), Color.RED)"), _HOOKS):
         yield "A member and a class of {} are removed ({}).".format(*each), run_both, each
+    for each in product(("None", "Kind.B"), ("{}", "(1, {})"), _HOOKS):
+        yield "A removed field had Rule({}) in {} ({}).".format(*each), run_carried, each
 
 
 def _release(members, member, default, hooks):
@@ -240,3 +242,19 @@ def run_both(items, hooks):
     _upgrade_first(cluster, release("A", "()"))
     module = cluster.nodes[1].program.enter()
     _apply_on_all(cluster, "unique.add", module.User(module.Policy()))
+
+
+def run_carried(kind, holder, hooks):
+    method = "    @raftd.replicated\n    def count(self): return len(set(self.queued))\n"
+    source = _release("A B", "", "", hooks) + method + _HOLDER.format("Policy")
+    lenient = source.replace("self.kind.name", "self.kind")
+    cluster = Cluster(lenient + "    rule: object = " + holder.format(f"Rule({kind})"))
+    value = eval(
+        f"Policy(rule={holder.format('Rule(Kind.A)')})", vars(cluster.nodes[1].program.enter())
+    )
+    _apply_on_all(cluster, "queued.put", value)
+    if kind != "None":
+        _roll(cluster, lenient)
+        source = source.replace("A B", "A")
+    _upgrade_first(cluster, source)
+    _apply_on_all(cluster, "count")
