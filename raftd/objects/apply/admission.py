@@ -154,6 +154,7 @@ class _Admission:
         for name in sorted(self._recorded.keys() & declared.keys() & own.keys()):
             if self._recorded[name].family in schemas.RECORDS:
                 yield from self._unhashable_defaults(name, self._recorded[name], own[name])
+        yield from self._unhashable_shapes()
 
     def _returning(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         """Check a class or a field that no member has had for a while; its values have stayed."""
@@ -406,6 +407,15 @@ class _Admission:
             # An unchanged program must start, even if it cannot read its own default.
             for text in sorted({*texts} - {*(mine.values() if mine else ())}):
                 yield _without_objects(_unhashable, text, f"default of {name}.{key}")
+
+    def _unhashable_shapes(self) -> Iterator[str]:
+        """Try the removed attributes that a nested object still gets when a method makes it."""
+        initial = self._state.initial or {}
+        # Without schemas they may be from any earlier release, since none is ever forgotten.
+        for path, row in self._tables.get(SHAPES, Table()).rows.items() if self._recorded else ():
+            if path.partition(".")[0] in initial and row_at(initial, path) is None:
+                for text in filter(schemas.has_class, json.loads(row)):
+                    yield _without_objects(_unhashable, text, f"initial value of {path}")
 
     def _holder_of(self, name: str, schema: Schema, key: str) -> str:
         """Return an attribute or a default that needs this member or version of a class."""

@@ -66,6 +66,16 @@ _MAKERS = {
 class Made:
     rules: set = dataclasses.field(default_factory=lambda: {Rule(None if OLD else Kind.A)})
 """,
+    "a removed attribute": """
+class Made(raftd.Replicated):
+    def __init__(self):
+        if OLD: self.rules = {Rule(None)}
+""",
+    "a removed collection": """
+class Made(raftd.Replicated):
+    def __init__(self):
+        if OLD: self.rules = raftd.ReplicatedDict({"a": {Rule(None)}})
+""",
     "a model": """
 import pydantic
 
