@@ -357,3 +357,20 @@ def test_an_initial_value_that_no_member_can_hash_is_not_proposed(is_shape, vers
     command = initialize_command([], shapes=values) if is_shape else initialize_command(values)
     with pytest.raises(Refused, match="a hash of deque"):
         cluster.propose(cluster.nodes[0], command)
+
+
+_NESTED = """
+import enum, raftd
+raftd.storable(enum.Enum("Kind", "A"))
+class Part(raftd.Replicated): pass
+class Root(raftd.Replicated):
+    def __init__(self): self.part = Part()
+"""
+
+
+def test_a_malformed_shape_does_not_prevent_a_start():
+    row = '{"$raftd":["class",["X",{},{"$raftd":["defaults","{"]}]]}'
+    cluster = Cluster(_NESTED)
+    node = cluster.nodes[0]
+    cluster.propose(node, initialize_command([], shapes=[["part.gone", row, None]]))
+    node.start(Program(_NESTED), node.checkpoint())

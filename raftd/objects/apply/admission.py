@@ -508,7 +508,9 @@ def _instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:
 
 def _unhashable(default: str, what: str) -> str:
     """Return why the sets and keys of a former default cannot be made; else empty."""
-    hashed = [one for one, is_key in _walk(json.loads(default), None, False) if is_key]
+    # Nothing has checked the contents of an undeclared class, which any client can send.
+    found = tried(list, _walk(json.loads(default), None, False)) or ()
+    hashed = [one for one, is_key in found if is_key]
     # A program may import a class only at times.
     has_all = all(one.name in classes.BY_NAME for one in hashed)
     if hashed and (has_all or any(map(_lacks_part, hashed))):
