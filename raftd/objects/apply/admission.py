@@ -153,8 +153,8 @@ class _Admission:
         # Last, since the removal of a member that is still in use has better advice.
         for name in sorted(self._recorded.keys() & declared.keys() & own.keys()):
             if self._recorded[name].family in schemas.RECORDS:
-                yield from self._unhashable_defaults(name, self._recorded[name], own[name])
-        yield from self._unhashable_shapes()
+                yield from self._unusable_defaults(name, self._recorded[name], own[name])
+        yield from self._unusable_shapes()
 
     def _returning(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         """Check a class or a field that no member has had for a while; its values have stayed."""
@@ -397,7 +397,7 @@ class _Admission:
                     )
         return ""
 
-    def _unhashable_defaults(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
+    def _unusable_defaults(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         """Try the former defaults that methods, keys and carried fields still use."""
         for key, part in schema.parts.items():
             mine = own.parts.get(key)
@@ -406,16 +406,16 @@ class _Admission:
             texts = (part if uses_first else part._replace(first=None)).values()
             # An unchanged program must start, even if it cannot read its own default.
             for text in sorted({*texts} - {*(mine.values() if mine else ())}):
-                yield _without_objects(_unhashable, text, f"default of {name}.{key}")
+                yield _without_objects(_unusable, text, f"default of {name}.{key}")
 
-    def _unhashable_shapes(self) -> Iterator[str]:
+    def _unusable_shapes(self) -> Iterator[str]:
         """Try the removed attributes that a nested object still gets when a method makes it."""
         initial = self._state.initial or {}
         # Without schemas they may be from any earlier release, since none is ever forgotten.
         for path, row in self._tables.get(SHAPES, Table()).rows.items() if self._recorded else ():
             if path.partition(".")[0] in initial and row_at(initial, path) is None:
                 for text in filter(schemas.has_class, json.loads(row)):
-                    yield _without_objects(_unhashable, text, f"initial value of {path}")
+                    yield _without_objects(_unusable, text, f"initial value of {path}")
 
     def _holder_of(self, name: str, schema: Schema, key: str) -> str:
         """Return an attribute or a default that needs this member or version of a class."""
@@ -506,23 +506,25 @@ def _instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:
             yield from (one for one, _ in _walk(json.loads(text), name, False))
 
 
-def _unhashable(default: str, what: str) -> str:
-    """Return why the sets and keys of a former default cannot be made; else empty."""
+def _unusable(default: str, what: str) -> str:
+    """Return why a hash or an ``encode`` fails on a former default; else empty."""
     # Nothing has checked the contents of an undeclared class, which any client can send.
     found = tried(list, _walk(json.loads(default), None, False)) or ()
     hashed = [one for one, is_key in found if is_key]
+    has_hooks = any(isinstance(classes.BY_NAME.get(one.name), classes.Hooks) for one, _ in found)
     # A program may import a class only at times.
     has_all = all(one.name in classes.BY_NAME for one in hashed)
-    if hashed and (has_all or any(map(_lacks_part, hashed))):
+    if (hashed or has_hooks) and (has_all or any(map(_lacks_part, hashed))):
+        code = "__hash__ and __eq__"
         try:
-            parse_text(default)
+            value, code = parse_text(default), "encode="
+            text_of(value)
         except classes.HOST_FAULTS:
             raise
         except Exception as error:
             return (
-                f"a set or a key in a former {what}, which calls still use,"
-                f" cannot be read ({error!r:.200}); declare again what it needs, or let"
-                f" __hash__ and __eq__ accept the items of {default:.300}"
+                f"a former {what}, which calls still use, raises {error!r:.200}; declare again"
+                f" what it needs, or let {code} accept the values in {default:.300}"
             )
     return ""
 

@@ -110,6 +110,8 @@ def trials():
             run_former,
             each,
         )
+    for each in product(("replaced", "removed"), ("rule", "(1, rule)", "frozenset([rule])")):
+        yield "A new encode rejects a default that was {}: {}.".format(*each), run_encode, each
     for each in product(_MAKERS, _HOOKS):
         yield "A new hash rejects what a method gets from {} ({}).".format(*each), run_made, each
     for each in product(("Rule(Kind.B), Color.RED", "(Rule(Kind.B), Color.RED)"), _HOOKS):
@@ -228,6 +230,25 @@ def _apply_on_all(cluster, *call):
     cluster.call(cluster.nodes[1], *call)
     if cluster.running() != cluster.nodes:
         raise Wrong(f"a member has stopped: {cluster.nodes[0].failure}")
+
+
+def run_encode(fate, default):
+    later = _release("A", "A", default, "encode=lambda self: Kind(self.kind), decode=Rule")
+    later = later.replace("self.kind.name", "self.kind")
+    lenient = "Kind(self.kind)", "self.kind"
+    cluster = Cluster(later.replace("Rule(Kind.A)", "Rule(None)").replace(*lenient))
+    later = later.partition("    rules:")[0] if fate == "removed" else later
+    first = cluster.nodes[0]
+    disk = first.checkpoint()
+    try:
+        first.start(Program(later), disk)
+    except Refused as error:
+        if "encode=" not in str(error) or "Policy.rules" not in str(error):
+            raise Wrong(f"refused: {error}") from None
+        first.start(Program(later.replace(*lenient)), disk)
+    module = cluster.nodes[1].program.enter()
+    policy = module.Policy() if fate == "removed" else module.Policy(rules=1)
+    _apply_on_all(cluster, "unique.add", module.User(policy))
 
 
 def run_made(maker, hooks):
