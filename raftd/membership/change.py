@@ -137,10 +137,24 @@ class Membership:
             if denies and not request.repeats_after:
                 if repeats:
                     await self._require_aborted(request, deadline, arrival)
-                elif self.checks.repeats_change(request) or self.planned.is_in_doubt(request):
-                    # It has waited for an equal request, whose plan was not applied yet.
+                elif self._may_have_repeated(request, arrival):
                     raise _may_go_on() from error
             raise
+
+    def _is_pending(self, request: MemberChangeRequest) -> bool:
+        """Return whether the requested change is in progress, or its plan is in flight."""
+        return self.checks.repeats_change(request) or self.planned.is_in_doubt(request)
+
+    def _is_done(self, request: MemberChangeRequest) -> bool:
+        now = self._node.cluster.configuration()
+        return request.kind != Kind.FINALIZE and self.planned.reached(request, now)
+
+    def _may_have_repeated(self, request: MemberChangeRequest, arrival: _Arrival) -> bool:
+        """Return whether a request may have waited for an equal plan that was not applied yet."""
+        log = self._node.raft.raft_log
+        # The entries of a predecessor or a successor can hold any plan.
+        is_unsure = not log.match_term(log.applied, arrival.term)
+        return is_unsure or self._is_pending(request) or self._is_done(request)
 
     async def _require_aborted(
         self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
@@ -148,9 +162,7 @@ class Membership:
         """Wait for the abort of the change that a request repeats: its entry may still be lost."""
         node, goes_on = self._node, partial(self.checks.repeats_change, request)
         await node.until(lambda: not goes_on() or node.leading_term != arrival.term, deadline)
-        now = node.cluster.configuration()
-        is_done = request.kind != Kind.FINALIZE and self.planned.reached(request, now)
-        if goes_on() or is_done or may_be_finalized_after(node, arrival.applied):
+        if goes_on() or self._is_done(request) or may_be_finalized_after(node, arrival.applied):
             raise _may_go_on()
 
     async def _attempt(
@@ -210,7 +222,7 @@ class Membership:
         if await node.until(lambda: is_applied() or node.leading_term != arrival.term, deadline):
             return
         raise AdminError(
-            Code.TIMEOUT_UNKNOWN if self.checks.repeats_change(request) else Code.CONF_PENDING,
+            Code.TIMEOUT_UNKNOWN if self._is_pending(request) else Code.CONF_PENDING,
             "a step of the change in progress is in the log, but is not committed yet",
             hint="see `raftctl member status`",
         )

@@ -331,3 +331,46 @@ def test_a_repeated_request_is_not_denied_while_its_plan_is_in_flight(cluster, s
     run.freeze(2)
     second = repeat_and_abort_in_vain(run, request)
     assert second.error is None or second.error.outcome is Outcome.UNKNOWN
+
+
+ADD_VOTER = Change(kind=Change.ADD_VOTER, id=4, addr="host4")
+
+
+def send_plan(run, seconds):
+    ask(run.world, 1, seconds, member_change=ADD_VOTER)
+    assert run.wait(1000.0, lambda: not run.world.nodes[1].planned.is_current())
+
+
+def repeat_at_a_deaf_leader(run, leader, seconds, *, aborts):
+    """Return the answer to a request for the change that the other voters then complete."""
+    run.sever({(other, leader) for other in run.world.nodes if other != leader})
+    answer = ask(run.world, leader, seconds, member_change=ADD_VOTER)
+    run.wait(2.0)
+    if aborts:
+        ask(run.world, leader, 0.1, member_change=Change(kind=Change.ABORT))
+    run.wait(4000.0)
+    run.mend_all()
+    assert run.wait(60_000.0, lambda: answer.has_come() and 4 in run.world.checker.conf.voters)
+    return answer
+
+
+def test_a_repeated_request_is_not_denied_after_a_successor_has_completed_its_change(cluster):
+    run = cluster(delay_ms=10.0)
+    send_plan(run, 30.0)
+    assert repeat_at_a_deaf_leader(run, 1, 30.0, aborts=True).error.outcome is Outcome.UNKNOWN
+
+
+def test_a_repeated_request_is_not_denied_by_a_leader_that_has_inherited_its_plan(cluster):
+    run = cluster(delay_ms=10.0)
+    send_plan(run, 30.0)
+    run.wait(15.0)  # The entry arrives, but is not committed.
+    run.kill(1)
+    assert run.wait(20_000.0, run.world.leader)
+    answer = repeat_at_a_deaf_leader(run, run.world.leader().id, 30.0, aborts=True)
+    assert answer.error.outcome is Outcome.UNKNOWN
+
+
+def test_a_repeated_request_that_times_out_while_its_plan_is_in_flight_is_not_denied(cluster):
+    run = cluster(delay_ms=10.0)
+    send_plan(run, 0.3)
+    assert repeat_at_a_deaf_leader(run, 1, 0.5, aborts=False).error.outcome is Outcome.UNKNOWN
