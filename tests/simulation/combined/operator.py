@@ -55,6 +55,7 @@ class Operator(Mechanism):
         self._changes = 0  # The number of commands other than aborts.
         self._latest = ""  # The last of them, in words.
         self._unanswered = {}  # Their nodes and incarnations, by number.
+        self._unseen = {}  # The words of those whose plans may yet appear, by number.
         self._overlaps = False  # Whether the last of them came during another change.
         self._aborted = None  # The configuration at the last ABORTED.
         self._rivals = 0  # How many of `_RIVALS` are left.
@@ -192,6 +193,9 @@ class Operator(Mechanism):
             self._changes += 1
             self._latest = change_in_words(command)
             self._overlaps = self.is_in_force() or not self._is_only_change(self._changes)
+            # `at_moment` could not tell the plan of an equal command from that of this one.
+            self._overlaps |= self._latest in self._unseen.values()
+            self._unseen[self._changes] = self._latest
             self._aborted = None
             self._unanswered[self._changes] = node_id, self.world.nodes[node_id].incarnation
             self.run.forced |= command.unsafe
@@ -230,6 +234,8 @@ class Operator(Mechanism):
         run.moment()
         if command.kind != Change.ABORT:
             self._unanswered.pop(number)
+            if error is None or error.outcome is Outcome.NOT_APPLIED:
+                self._unseen.pop(number, None)
         if not self._is_only_change(number):
             return
         if command.kind == Change.ABORT and self._overlaps and number in self._unanswered:
@@ -277,8 +283,11 @@ class Operator(Mechanism):
 
     def at_moment(self):
         plan = self._plan()
-        if plan and plan.kind != Change.FINALIZE and change_in_words(plan) != self._latest:
-            self._overlaps = True  # Its entry has outlived its command.
+        if plan and plan.kind != Change.FINALIZE:
+            words = change_in_words(plan)
+            self._unseen = {number: one for number, one in self._unseen.items() if one != words}
+            if words != self._latest:
+                self._overlaps = True  # Its entry has outlived its command.
         before, conf = self._aborted, self._conf()
         # Learners that an earlier `member add` has marked are still promoted.
         if before and (
