@@ -137,24 +137,21 @@ class Membership:
             if denies and not request.repeats_after:
                 if repeats:
                     await self._require_aborted(request, deadline, arrival)
-                elif self._may_have_repeated(request, arrival):
+                elif self._may_be_pending(request, arrival) or self._is_done(request):
+                    # It may have waited for an equal plan that was not applied yet.
                     raise _may_go_on() from error
             raise
 
-    def _is_pending(self, request: MemberChangeRequest) -> bool:
-        """Return whether the requested change is in progress, or its plan is in flight."""
-        return self.checks.repeats_change(request) or self.planned.is_in_doubt(request)
+    def _may_be_pending(self, request: MemberChangeRequest, arrival: _Arrival) -> bool:
+        """Return whether the requested change is in progress, or its plan may be in flight."""
+        log = self._node.raft.raft_log
+        # The entries of a predecessor or a successor can hold any plan.
+        is_unsure = not log.match_term(log.applied, arrival.term)
+        return is_unsure or self.checks.repeats_change(request) or self.planned.is_in_doubt(request)
 
     def _is_done(self, request: MemberChangeRequest) -> bool:
         now = self._node.cluster.configuration()
         return request.kind != Kind.FINALIZE and self.planned.reached(request, now)
-
-    def _may_have_repeated(self, request: MemberChangeRequest, arrival: _Arrival) -> bool:
-        """Return whether a request may have waited for an equal plan that was not applied yet."""
-        log = self._node.raft.raft_log
-        # The entries of a predecessor or a successor can hold any plan.
-        is_unsure = not log.match_term(log.applied, arrival.term)
-        return is_unsure or self._is_pending(request) or self._is_done(request)
 
     async def _require_aborted(
         self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
@@ -222,7 +219,7 @@ class Membership:
         if await node.until(lambda: is_applied() or node.leading_term != arrival.term, deadline):
             return
         raise AdminError(
-            Code.TIMEOUT_UNKNOWN if self._is_pending(request) else Code.CONF_PENDING,
+            Code.TIMEOUT_UNKNOWN if self._may_be_pending(request, arrival) else Code.CONF_PENDING,
             "a step of the change in progress is in the log, but is not committed yet",
             hint="see `raftctl member status`",
         )

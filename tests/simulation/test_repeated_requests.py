@@ -360,13 +360,16 @@ def test_a_repeated_request_is_not_denied_after_a_successor_has_completed_its_ch
     assert repeat_at_a_deaf_leader(run, 1, 30.0, aborts=True).error.outcome is Outcome.UNKNOWN
 
 
-def test_a_repeated_request_is_not_denied_by_a_leader_that_has_inherited_its_plan(cluster):
+@pytest.mark.parametrize(("seconds", "aborts"), [(30.0, True), (0.3, False)])
+def test_a_repeated_request_is_not_denied_by_a_leader_that_has_inherited_its_plan(
+    cluster, seconds, aborts
+):
     run = cluster(delay_ms=10.0)
     send_plan(run, 30.0)
     run.wait(15.0)  # The entry arrives, but is not committed.
     run.kill(1)
     assert run.wait(20_000.0, run.world.leader)
-    answer = repeat_at_a_deaf_leader(run, run.world.leader().id, 30.0, aborts=True)
+    answer = repeat_at_a_deaf_leader(run, run.world.leader().id, seconds, aborts=aborts)
     assert answer.error.outcome is Outcome.UNKNOWN
 
 
