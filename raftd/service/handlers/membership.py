@@ -35,6 +35,14 @@ _BY_VIEW: Final = (Code.NOT_JOINT, Code.UNKNOWN_MEMBER, Code.MEMBER_EXISTS, Code
 """Refusals that state a fact about the configuration, which a deposed leader may not know."""
 
 
+async def _with_admin_errors(attempt: Awaitable[pb.MemberChangeReply]) -> pb.MemberChangeReply:
+    """Convert a refusal by the core, whose outcome also depends on the earlier attempts."""
+    try:
+        return await attempt
+    except Error as error:
+        raise error_of(error) from error
+
+
 class MembershipService(HandlerGroup):
     def handlers(self) -> dict[str, Handler]:
         return {
@@ -103,7 +111,7 @@ class MembershipService(HandlerGroup):
         while True:
             left = end - node.loop.time()
             try:
-                return await attempt(caller, request, end)
+                return await _with_admin_errors(attempt(caller, request, end))
             except AdminError as error:
                 if lost and error.code == Code.NOT_JOINT:
                     try:
@@ -121,6 +129,8 @@ class MembershipService(HandlerGroup):
                         error.outcome = Outcome.UNKNOWN
                     raise
                 lost |= error.outcome is Outcome.UNKNOWN
+            if node.id not in (before.voters_outgoing or before.voters):
+                change.campaign = False  # This node cannot, but the abort must go on.
             # The abort of a plan must also end the joint configurations that its steps begin.
             if lost and (change.kind != _Kind.ABORT or (before.voters_outgoing and not prepares)):
                 change.repeats_after = max(1, applied)

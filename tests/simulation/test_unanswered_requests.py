@@ -1,0 +1,32 @@
+"""Answers to membership requests that run out of time, or lose their leader."""
+
+from raftwire.errors import Code, Outcome
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.simulation.operating.commands import ask
+from tests.simulation.test_combined import cluster, done
+
+__all__ = ["cluster"]
+
+
+def test_an_abort_whose_answer_was_lost_is_not_denied_by_a_node_that_cannot_campaign(cluster):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3, 4], addrs={4: "host4"})
+    assert run.wait(1000.0, run.world.nodes[4].raft.prs.is_in_membership_change)
+    run.cut.add((1, 4))
+    answer = ask(run.world, 4, 30.0, member_change=Change(kind=Change.ABORT, campaign=True))
+    assert run.wait(1000.0, lambda: run.world.nodes[2].engine.unapplied("ROLLBACK"))
+    run.kill(1)
+    assert run.wait(30_000.0, lambda: answer.has_come() and not run.world.checker.conf.joint)
+    assert answer.error is None
+
+
+def test_a_refusal_by_the_core_does_not_deny_an_earlier_attempt(cluster):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2])
+    ask(run.world, 1, 30.0, member_change=Change(kind=Change.FINALIZE))
+    assert run.wait(1000.0, lambda: run.world.nodes[2].engine.unapplied("FINALIZE"))
+    answer = ask(run.world, 2, 30.0, member_change=Change(kind=Change.ABORT, campaign=True))
+    run.wait(2.0)  # It is on its way to the leader.
+    run.kill(1)
+    assert run.wait(30_000.0, answer.has_come)
+    assert (answer.error.code, answer.error.outcome) == (Code.CONF_PENDING, Outcome.UNKNOWN)
