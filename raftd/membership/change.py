@@ -4,7 +4,8 @@
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -127,7 +128,7 @@ class Membership:
         if not repeats and self.abort.count == arrival.aborts:
             require_leader(self._node)  # The next leader may take it as a new request.
         try:
-            async with self._checking:
+            async with self._turn_to_check(deadline):
                 while (reply := await self._attempt(request, deadline, arrival)) is None:
                     await self._until_step_applied(request, deadline, arrival)
                     await self._until_settled(deadline, False)
@@ -141,6 +142,19 @@ class Membership:
                     # It may have waited for an equal plan that was not applied yet.
                     raise _may_go_on() from error
             raise
+
+    @asynccontextmanager
+    async def _turn_to_check(self, deadline: float) -> AsyncIterator[None]:
+        """Admit one request at a time. An earlier one may have a much later deadline."""
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._checking.acquire()
+        except TimeoutError:
+            raise _timed_out("the leader is still busy with another membership request") from None
+        try:
+            yield
+        finally:
+            self._checking.release()
 
     def _may_be_pending(self, request: MemberChangeRequest, arrival: _Arrival) -> bool:
         """Return whether the requested change is in progress, or its plan may be in flight."""
@@ -218,8 +232,10 @@ class Membership:
 
         if await node.until(lambda: is_applied() or node.leading_term != arrival.term, deadline):
             return
+        if self._may_be_pending(request, arrival):
+            raise _timed_out("the leader is still waiting for an earlier entry of its log")
         raise AdminError(
-            Code.TIMEOUT_UNKNOWN if self._may_be_pending(request, arrival) else Code.CONF_PENDING,
+            Code.CONF_PENDING,
             "a step of the change in progress is in the log, but is not committed yet",
             hint="see `raftctl member status`",
         )
@@ -369,6 +385,15 @@ class Membership:
             facts = await self._roll_call(voters | {*before.voters_outgoing}, deadline)
             judge_outcome(reply, facts, voters)
         return reply
+
+
+def _timed_out(cause: str) -> AdminError:
+    """Return the error for a request that was not recorded, although an equal one may be."""
+    return AdminError(
+        Code.TIMEOUT_UNKNOWN,
+        f"{cause}, which may be for the same change",
+        hint="see `raftctl member status`, and repeat the command if the change is not there",
+    )
 
 
 def _may_go_on() -> AdminError:

@@ -1,9 +1,11 @@
 """Answers to membership requests that run out of time, or lose their leader."""
 
+import pytest
+
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
-from tests.simulation.test_combined import cluster, done
+from tests.simulation.test_combined import change, cluster, done
 
 __all__ = ["cluster"]
 
@@ -30,3 +32,30 @@ def test_a_refusal_by_the_core_does_not_deny_an_earlier_attempt(cluster):
     run.kill(1)
     assert run.wait(30_000.0, answer.has_come)
     assert (answer.error.code, answer.error.outcome) == (Code.CONF_PENDING, Outcome.UNKNOWN)
+
+
+@pytest.mark.parametrize("asked", [1, 2])
+def test_a_request_ends_at_its_timeout_while_another_one_is_checked(cluster, asked):
+    run = cluster()
+    run.world.probe_seconds = 2.0
+    add = Change(kind=Change.ADD_LEARNER, id=4, addr="host4")
+    first = ask(run.world, 1, 30.0, member_change=add)
+    second = ask(run.world, asked, 0.3, member_change=Change(kind=Change.DEMOTE, id=3))
+    assert run.wait(300.0, second.has_come)
+    assert second.error.code == Code.TIMEOUT_UNKNOWN
+    assert "another membership request" in second.error.message
+    assert run.wait(30_000.0, first.has_come)
+    assert first.error is None
+    assert not done(run, 1, kind=Change.DEMOTE, id=3).unchanged
+
+
+def test_a_new_leader_does_not_claim_that_a_change_is_in_progress(cluster):
+    run = cluster(delay_ms=10.0)
+    run.kill(1)
+    assert run.wait(20_000.0, run.world.leader)
+    leader = run.world.leader().id
+    run.sever({(other, leader) for other in run.world.nodes if other != leader})
+    error = change(run, leader, 0.3, kind=Change.REMOVE, id=1).error
+    assert error.code == Code.TIMEOUT_UNKNOWN
+    assert "change in progress" not in error.message
+    assert "repeat the command" in error.hint
