@@ -1,5 +1,7 @@
 """Unchanged hooks may fail on one host, as when a file is missing there."""
 
+from decimal import localcontext
+
 import pytest
 
 from raftd.objects.apply.queries import READ
@@ -374,3 +376,32 @@ def test_a_malformed_shape_does_not_prevent_a_start():
     node = cluster.nodes[0]
     cluster.propose(node, initialize_command([], shapes=[["part.gone", row, None]]))
     node.start(Program(_NESTED), node.checkpoint())
+
+
+_LIMIT = """
+import dataclasses, raftd
+from decimal import Decimal
+
+class Money(Decimal): pass
+raftd.storable(Money, {})
+
+@raftd.storable
+@dataclasses.dataclass
+class Account:
+    limit: Money = Money({})
+
+Root = raftd.ReplicatedDict
+"""
+
+
+@pytest.mark.parametrize(
+    "hooks",
+    [
+        "encode=lambda money: str(money.quantize(Decimal('0.01'))), decode=Money",
+        "encode=str, decode=complex",
+    ],
+)
+def test_unchanged_hooks_start_with_another_default(hooks):
+    node = Cluster(_LIMIT.format(hooks, 100_000)).nodes[0]
+    with localcontext(prec=6):
+        node.start(Program(_LIMIT.format(hooks, 200_000)), node.checkpoint())

@@ -517,8 +517,9 @@ def _unusable(default: str, what: str) -> str:
     if (hashed or has_hooks) and (has_all or any(map(_lacks_part, hashed))):
         code = "__hash__ and __eq__"
         try:
-            value, code = parse_text(default), "encode="
-            text_of(value)
+            with localcontext(DECIMAL_CONTEXT):  # As in a method.
+                value, code = parse_text(default), "encode="
+                text_of(value)
         except classes.HOST_FAULTS:
             raise
         except Exception as error:
