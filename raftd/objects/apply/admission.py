@@ -511,15 +511,18 @@ def _unusable(default: str, what: str) -> str:
     # Nothing has checked the contents of an undeclared class, which any client can send.
     found = tried(list, _walk(json.loads(default), None, False)) or ()
     hashed = [one for one, is_key in found if is_key]
-    has_hooks = any(isinstance(classes.BY_NAME.get(one.name), classes.Hooks) for one, _ in found)
+    hooked = [one for one, _ in found if isinstance(classes.BY_NAME.get(one.name), classes.Hooks)]
     # A program may import a class only at times.
     has_all = all(one.name in classes.BY_NAME for one in hashed)
-    if (hashed or has_hooks) and (has_all or any(map(_lacks_part, hashed))):
+    if (hashed or hooked) and (has_all or any(map(_lacks_part, hashed))):
         code = "__hash__ and __eq__"
         try:
             with localcontext(DECIMAL_CONTEXT):  # As in a method.
                 value, code = parse_text(default), "encode="
-                text_of(value)
+                # An unchanged decode may return an undeclared class.
+                kinds = (type(_decoded(one)) for one in hooked)
+                if text_of(value) is None and all(kind in classes.BY_TYPE for kind in kinds):
+                    raise TypeError("the result of encode= cannot be stored")
         except classes.HOST_FAULTS:
             raise
         except Exception as error:
@@ -528,6 +531,10 @@ def _unusable(default: str, what: str) -> str:
                 f" what it needs, or let {code} accept the values in {default:.300}"
             )
     return ""
+
+
+def _decoded(stored: Stored) -> Any:
+    return parse_text(json.dumps({TAG: ["class", [stored.name, stored.data]], **stored.notes}))
 
 
 def _lacks_part(stored: Stored) -> bool:
@@ -599,7 +606,7 @@ def _store_again(form: classes.Hooks, stored: Stored, where: str) -> str:
     """Return why a call could not read a value and store it in the same version; else empty."""
     name, data, notes = stored
     shown, version = f"{json.dumps(data):.200} in {where}", notes.get(VERSION, 1)
-    value = decode(json.dumps({TAG: ["class", [name, data]], **notes}).encode())
+    value = _decoded(stored)
     if type(value) is placeholders.Unknown and placeholders.find(value) is value:
         return (
             f"version {version} of {name} cannot read {shown}; make its decode= and the"

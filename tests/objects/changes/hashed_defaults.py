@@ -110,8 +110,9 @@ def trials():
             run_former,
             each,
         )
-    for each in product(("replaced", "removed"), ("rule", "(1, rule)", "frozenset([rule])")):
-        yield "A new encode rejects a default that was {}: {}.".format(*each), run_encode, each
+    places, encodes = ("rule", "(1, rule)", _DEFAULTS[0]), ("Kind(self.kind)", "self.kind or ...")
+    for each in product(("replaced", "removed"), places, encodes):
+        yield "A new encode rejects a default that was {}: {} ({}).".format(*each), run_encode, each
     for each in product(_MAKERS, _HOOKS):
         yield "A new hash rejects what a method gets from {} ({}).".format(*each), run_made, each
     for each in product(("Rule(Kind.B), Color.RED", "(Rule(Kind.B), Color.RED)"), _HOOKS):
@@ -232,10 +233,10 @@ def _apply_on_all(cluster, *call):
         raise Wrong(f"a member has stopped: {cluster.nodes[0].failure}")
 
 
-def run_encode(fate, default):
-    later = _release("A", "A", default, "encode=lambda self: Kind(self.kind), decode=Rule")
+def run_encode(fate, default, strict):
+    later = _release("A", "A", default, f"encode=lambda self: {strict}, decode=Rule")
     later = later.replace("self.kind.name", "self.kind")
-    lenient = "Kind(self.kind)", "self.kind"
+    lenient = strict, "self.kind"
     cluster = Cluster(later.replace("Rule(Kind.A)", "Rule(None)").replace(*lenient))
     later = later.partition("    rules:")[0] if fate == "removed" else later
     first = cluster.nodes[0]
