@@ -515,10 +515,14 @@ def _unusable(default: str, what: str) -> str:
     # A program may import a class only at times.
     has_all = all(one.name in classes.BY_NAME for one in hashed)
     if (hashed or hooked) and (has_all or any(map(_lacks_part, hashed))):
-        code = "__hash__ and __eq__"
+        advice = f"let __hash__ and __eq__ accept the values in {default:.300}"
         try:
             with localcontext(DECIMAL_CONTEXT):  # As in a method.
-                value, code = parse_text(default), "encode="
+                value = parse_text(default)
+                advice = (
+                    f"let encode= store the values in {default:.300} exactly as before, and"
+                    " declare a stricter one as the next version"
+                )
                 # An unchanged decode may return an undeclared class.
                 kinds = (type(_decoded(one)) for one in hooked)
                 if text_of(value) is None and all(kind in classes.BY_TYPE for kind in kinds):
@@ -528,7 +532,7 @@ def _unusable(default: str, what: str) -> str:
         except Exception as error:
             return (
                 f"a former {what}, which calls still use, raises {error!r:.200}; declare again"
-                f" what it needs, or let {code} accept the values in {default:.300}"
+                f" what it needs, or {advice}"
             )
     return ""
 

@@ -244,9 +244,10 @@ def run_encode(fate, default, strict):
     try:
         first.start(Program(later), disk)
     except Refused as error:
-        if "encode=" not in str(error) or "Policy.rules" not in str(error):
+        if "next version" not in str(error) or "Policy.rules" not in str(error):
             raise Wrong(f"refused: {error}") from None
-        first.start(Program(later.replace(*lenient)), disk)
+        hooks = f"\nraftd.storable(Rule, version=2, encode=lambda self: {strict}, decode=Rule)"
+        first.start(Program(later.replace(*lenient) + hooks), disk)
     module = cluster.nodes[1].program.enter()
     policy = module.Policy() if fate == "removed" else module.Policy(rules=1)
     _apply_on_all(cluster, "unique.add", module.User(policy))
