@@ -407,6 +407,25 @@ class _Admission:
             # An unchanged program must start, even if it cannot read its own default.
             for text in sorted({*texts} - {*(mine.values() if mine else ())}):
                 yield _without_objects(_unusable, text, f"default of {name}.{key}")
+                if text == part.implied and own.hashing:
+                    yield _without_objects(self._unreadable_key, name, own, key, text)
+
+    def _unreadable_key(self, name: str, own: Schema, key: str, default: str) -> str:
+        """Look for a stored set whose keys need a first default that ``decode`` rejects."""
+        with localcontext(DECIMAL_CONTEXT):
+            found = placeholders.find(tried(parse_text, default))
+        inner, part = (
+            "" if found is None else found._raftd_payload[0],
+            self._recorded[name].parts[key],
+        )
+        if inner not in self._recorded or not self._makes_keys(inner, own, key, part):
+            return ""
+        # Without such items, an unchanged program may never need the default of another host.
+        where = next((where for where, _, is_item in self._rows(name) if is_item), "")
+        return where and (
+            f"the set {where} compares {name}.{key} with its first default, {default:.300}; let"
+            f" decode= and the constructor of {inner} accept it"
+        )
 
     def _unusable_shapes(self) -> Iterator[str]:
         """Try the removed attributes that a nested object still gets when a method makes it."""

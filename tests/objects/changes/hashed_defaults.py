@@ -92,9 +92,26 @@ class Root(raftd.Replicated):
     @raftd.replicated
     def clear(self): self.made.rules.clear()
 """
+_SUBCLASS = """
+import dataclasses, raftd, typing
+
+class Code({base}):
+    def __init__(self, value): assert value or not STRICT
+raftd.storable(Code, encode={base}, decode=Code)
+
+@raftd.storable
+{header}:
+    number: int
+    code: Code = Code({base}() if FIRST else {base}("7"))
+
+Root = raftd.ReplicatedSet
+"""
+_HEADERS = "@dataclasses.dataclass(frozen=True)\nclass Item", "class Item(typing.NamedTuple)"
 
 
 def trials():
+    for each in product(("str", "int", "tuple", "frozenset"), _HEADERS):
+        yield "A new decode rejects a former {} in {!r}.".format(*each), run_decode, each
     for each in product(("a field", "a default", "a new class"), _VALUES, _HOOKS):
         yield "A new attribute has a new class in {}: {} ({}).".format(*each), run_initial, each
     for each in product(_HOLDERS, _FIELDS, _HOOKS):
@@ -251,6 +268,23 @@ def run_encode(fate, default, strict):
     module = cluster.nodes[1].program.enter()
     policy = module.Policy() if fate == "removed" else module.Policy(rules=1)
     _apply_on_all(cluster, "unique.add", module.User(policy))
+
+
+def run_decode(base, header):
+    source = _SUBCLASS.format(base=base, header=header)
+    cluster = Cluster("FIRST, STRICT = True, False" + source)
+    _roll(cluster, lenient := "FIRST = STRICT = False" + source)
+    _apply_on_all(cluster, "add", cluster.nodes[1].program.enter().Item(1))
+    first = cluster.nodes[0]
+    disk = first.checkpoint()
+    try:
+        first.start(Program("FIRST, STRICT = False, True" + source), disk)
+    except Refused as error:
+        # The key of a named tuple has all its first fields, so it needs no default.
+        if "Item.code" not in str(error) or "NamedTuple" in header:
+            raise Wrong(f"refused: {error}") from None
+        first.start(Program(lenient), disk)
+    _apply_on_all(cluster, "add", cluster.nodes[1].program.enter().Item(2))
 
 
 def run_made(maker, hooks):
