@@ -399,6 +399,7 @@ Root = raftd.ReplicatedDict
     [
         "encode=lambda money: str(money.quantize(Decimal('0.01'))), decode=Money",
         "encode=str, decode=complex",
+        "encode=lambda money: __import__('absent_library'), decode=Money",
     ],
 )
 def test_unchanged_hooks_start_with_another_default(hooks):

@@ -299,7 +299,8 @@ def conflict(name: str, recorded: Schema, own: Schema, stored: Container[str] = 
         if part.is_unstorable and (key in new or recorded.parts[key].default is not None):
             return (
                 f"the default of {name}.{key} cannot be stored; declare its class with"
-                " raftd.storable, or give the field another default"
+                " raftd.storable, set up all that its encode= needs or imports before start(), or"
+                " give the field another default"
             )
     if indirect := [key for key in lacked if recorded.parts[key].is_indirect]:
         return _without_indirect(f"{name}.{indirect[0]}", recorded.parts[indirect[0]])
