@@ -39,7 +39,7 @@ def test_factories_do_not_wait_for_the_start(kind, declared, tmp_path):
 
 
 def test_a_factory_that_blocks_the_start_is_named(declared, tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("raftd.objects.apply.recording._SLOW_FACTORY_SECONDS", 0.01)
+    monkeypatch.setattr("raftd.objects.apply.recording._SLOW_SECONDS", 0.01)
 
     def blocked():
         wait_for("the warning", lambda: "waiting for a default factory of Job" in caplog.text)
@@ -53,3 +53,17 @@ def test_a_factory_that_blocks_the_start_is_named(declared, tmp_path, caplog, mo
     objects, port = {"jobs": raftd.ReplicatedDict()}, ReservedPort()
     with raftd.BlockingNode(1, {1: port.address}, data_dir=tmp_path, objects=objects):
         assert own_schema(declared["Job"]).parts["retries"].default == "3"
+
+
+def test_a_hook_that_blocks_the_start_is_named(declared, tmp_path, caplog, monkeypatch):
+    def blocked(text):
+        wait_for("the warning", lambda: "waiting for the hooks of complex" in caplog.text)
+        return complex(text)
+
+    port = ReservedPort()
+    for decode in (complex, blocked):
+        raftd.storable(complex, encode=str, decode=decode)
+        items = raftd.ReplicatedDict()
+        with raftd.BlockingNode(1, {1: port.address}, data_dir=tmp_path, objects={"d": items}):
+            items["a"] = 1j
+        monkeypatch.setattr("raftd.objects.apply.recording._SLOW_SECONDS", 0.01)

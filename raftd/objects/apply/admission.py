@@ -10,9 +10,9 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any, Final
 
-from raftd.objects.apply.recording import OBJECT_PREFIX, own_schemas, stored_schemas
+from raftd.objects.apply.recording import OBJECT_PREFIX, if_slow, own_schemas, stored_schemas
 from raftd.objects.apply.samples import load_sample
-from raftd.objects.format import classes, placeholders, schemas
+from raftd.objects.format import classes, log, placeholders, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, encode, parse, parse_text, text_of
 from raftd.objects.format.encoded import complete, defaults_in
@@ -468,7 +468,7 @@ class _Admission:
 
     def _changed_hooks(self, form: classes.Hooks) -> str:
         # As in an entry, where an instance that ``encode`` makes gets the fields that it lacks.
-        with using(features_at(SCHEMAS_VERSION)):
+        with using(features_at(SCHEMAS_VERSION)), if_slow(_warn_of_hooks, form.name):
             for where, data, version in self._samples(form):
                 with localcontext(DECIMAL_CONTEXT):
                     why = _reproduce(form, data, version, where)
@@ -518,6 +518,14 @@ def _without_objects(trial: Callable[..., str], *args: Any) -> str:
     return ""
 
 
+def _warn_of_hooks(name: str) -> None:
+    log.warning(
+        "the node is waiting for the hooks of %s, which it tries in its own thread; they must not"
+        " import a module that is calling start(), nor need a lock that its caller holds",
+        name,
+    )
+
+
 def _instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:
     """Yield the instances of a class in recorded defaults."""
     for text in defaults:
@@ -536,7 +544,7 @@ def _unusable(default: str, what: str) -> str:
     if (hashed or hooked) and (has_all or any(map(_lacks_part, hashed))):
         advice = f"let __hash__ and __eq__ accept the values in {default:.300}"
         try:
-            with localcontext(DECIMAL_CONTEXT):  # As in a method.
+            with localcontext(DECIMAL_CONTEXT), if_slow(_warn_of_hooks, f"a former {what}"):
                 value = parse_text(default)
                 advice = (
                     f"let encode= store the values in {default:.300} exactly as before, and"

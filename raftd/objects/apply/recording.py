@@ -8,8 +8,8 @@ the new keys, since a member may lack the code to make them.
 import json
 import re
 import threading
-from collections.abc import Container, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from itertools import pairwise
 from typing import Any, Final
@@ -39,7 +39,7 @@ UNCHECKED: Final = ""
 OBJECT_PREFIX: Final = "@"
 _MANGLED: Final = re.compile(r"_[^_].*?__.+(?<!__)")
 _CODEC: Final = text_of, parse_text
-_SLOW_FACTORY_SECONDS: Final = 5.0
+_SLOW_SECONDS: Final = 5.0
 COMMAND_BYTES: Final = 1024 * 1024
 """Schemas or keys beyond this go into further commands, even if an entry could hold them."""
 
@@ -84,10 +84,17 @@ def _probed(form: classes.Form) -> Schema:
     """Return the schema of a class, and warn while one of its factories holds up the node."""
     if form.schema is not None or not isinstance(form, classes.Record):
         return own_schema(form)
-    timer = threading.Timer(_SLOW_FACTORY_SECONDS, _warn_of_factory, [form.name])
+    with if_slow(_warn_of_factory, form.name):
+        return own_schema(form)
+
+
+@contextmanager
+def if_slow(warn: Callable[[str], None], name: str) -> Iterator[None]:
+    """Warn from another thread, since the program's code may never return."""
+    timer = threading.Timer(_SLOW_SECONDS, warn, [name])
     timer.start()
     try:
-        return own_schema(form)
+        yield
     finally:
         timer.cancel()
         timer.join()
