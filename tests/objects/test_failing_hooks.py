@@ -406,3 +406,11 @@ def test_unchanged_hooks_start_with_another_default(hooks):
     node = Cluster(_LIMIT.format(hooks, 100_000)).nodes[0]
     with localcontext(prec=6):
         node.start(Program(_LIMIT.format(hooks, 200_000)), node.checkpoint())
+
+
+def test_the_refusal_names_a_module_that_a_former_default_needs():
+    source = _LIMIT.replace("Money({})", "dataclasses.field(default_factory=lambda: Money('NaN'))")
+    hooks = "encode=lambda money: __import__({!r}) and str(money), decode=Money"
+    node = Cluster(source.format(hooks.format("json"))).nodes[0]
+    with pytest.raises(Refused, match=r"Account\.limit.*absent_library"):
+        node.start(Program(source.format(hooks.format("absent_library"))), node.checkpoint())

@@ -554,7 +554,7 @@ def _unusable(default: str, what: str) -> str:
                 kinds = (type(_decoded(one)) for one in hooked)
                 if text_of(value) is None and all(kind in classes.BY_TYPE for kind in kinds):
                     raise TypeError("the result of encode= cannot be stored")
-        except classes.HOST_FAULTS:
+        except (RecursionError, MemoryError):
             raise
         except Exception as error:
             return (

@@ -356,9 +356,14 @@ class Record(Form):
         return {name: item for name, item in self.write(value).items() if name != FIELDS_SET}
 
     def parts(self, text: _Text) -> dict[str, Part]:
+        def stored(value: Any) -> str | None:
+            with suppress(ImportError):  # The program may never store it on this host.
+                return None if value is _MISSING else text(value)
+            return None
+
         found = {}
         for name, values in self._initials.items():
-            default, unvalidated = (None if each is _MISSING else text(each) for each in values)
+            default, unvalidated = map(stored, values)
             default = self.made(name, text) or default
             written = text(self.defaults[name]) if default and name in self.defaults else None
             has_value = values[0] is not _MISSING or None in self._made[name]
@@ -378,7 +383,7 @@ class Record(Form):
                 is_implied=written is not None,
                 written=None if written == default else written,
                 # A factory may be a clock, which gives another value at each start.
-                is_fixed=not (has_factory or self._can_follow(name, text)),
+                is_fixed=not (has_factory or self._can_follow(name, stored)),
                 type="" if field is None else pydantic_fields.type_name(hint, BY_TYPE),
                 is_indirect=self._is_indirect(name),
                 is_unstorable=has_value and default is None,

@@ -188,14 +188,10 @@ def parse_text(text: str) -> Any:
     return decode(text.encode())
 
 
-def _default_text(value: Any) -> Any:
-    with suppress(ImportError):  # The program may never store such a value.
-        return instances.tried(text_of, value)
-
-
 def own_schema(form: classes.Form) -> Schema:
     """Return the schema of a class as this program has it."""
     if form.schema is None:
+        text = partial(instances.tried, text_of)  # The program may never store such a value.
         outer, applying.version = applying.version, 0  # Its factories get no recorded defaults.
         try:
             with using(OUTSIDE), using_schemas({}):  # These would give sets another order.
@@ -203,7 +199,7 @@ def own_schema(form: classes.Form) -> Schema:
                 hashing = "" if own is None else "identity" if own is object.__hash__ else "value"
                 with localcontext(standard_types.DECIMAL_CONTEXT):  # As in a method.
                     form.schema = Schema(
-                        form.family, form.parts(_default_text), 0, hashing, form.descriptors
+                        form.family, form.parts(text), 0, hashing, form.descriptors
                     )
         finally:
             applying.version = outer
