@@ -59,3 +59,24 @@ def test_a_new_leader_does_not_claim_that_a_change_is_in_progress(cluster):
     assert error.code == Code.TIMEOUT_UNKNOWN
     assert "change in progress" not in error.message
     assert "repeat the command" in error.hint
+
+
+@pytest.mark.parametrize("asked", [4, 6], ids=["new_voter", "learner"])
+def test_a_node_that_cannot_campaign_has_an_old_voter_abort(cluster, asked):
+    run = cluster()
+    addrs = {node_id: f"host{node_id}" for node_id in (4, 5, 6)}
+    done(run, 1, kind=Change.BEGIN, voters=[4, 5], learners=[6], addrs=addrs)
+    assert run.wait(5000.0, run.world.nodes[asked].raft.prs.is_in_membership_change)
+    run.kill(5)
+    assert run.wait(20_000.0, lambda: not run.world.nodes[asked].raft.leader_id)
+    assert done(run, asked, kind=Change.ABORT, campaign=True).after.voters == [1, 2, 3]
+
+
+def test_a_former_leader_does_not_deny_the_change_of_a_relayed_abort(cluster):
+    run = cluster()
+    run.fill(4)
+    waiting = change(run, 1, 3.0, kind=Change.REPLACE, id=3, new_id=4, addr="host4")
+    assert waiting.error.code == Code.TIMEOUT_UNKNOWN
+    run.world.perform(1, lambda node: node.engine.step_down())
+    done(run, 2, kind=Change.ABORT, campaign=True)
+    assert run.world.leader().planned.request is None

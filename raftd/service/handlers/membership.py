@@ -129,8 +129,6 @@ class MembershipService(HandlerGroup):
                         error.outcome = Outcome.UNKNOWN
                     raise
                 lost |= error.outcome is Outcome.UNKNOWN
-            if node.id not in (before.voters_outgoing or before.voters):
-                change.campaign = False  # This node cannot, but the abort must go on.
             # The abort of a plan must also end the joint configurations that its steps begin.
             if lost and (change.kind != _Kind.ABORT or (before.voters_outgoing and not prepares)):
                 change.repeats_after = max(1, applied)
@@ -156,6 +154,8 @@ class MembershipService(HandlerGroup):
         asked.CopyFrom(request)
         asked.deadline_ms = max(1, int(left * 1000))
         asked.member_change.no_wait = True
+        # A leader that has stepped down would take it as a call to campaign, by its own view.
+        asked.member_change.campaign = False
         response = await self._service.relay(caller, asked)
         if response.HasField("error"):
             raise error_from_message(response.error)
@@ -165,7 +165,9 @@ class MembershipService(HandlerGroup):
         """Have the leader abort a change; without one, a voter of the old configuration."""
         node, change = self._node, request.member_change
         # A member that knows of no change may have missed it, so it leaves the answer to a leader.
-        decides = self._view.members.to_conf_state().voters_outgoing or request.no_forward
+        # So does one that is no old voter, and therefore cannot campaign.
+        old = self._view.members.to_conf_state().voters_outgoing
+        decides = node.id in old or request.no_forward
         try:
             if change.campaign and decides and not node.is_leader and not node.cluster.leader:
                 return await self._member.membership.abort.by_force(change, end)
