@@ -128,7 +128,7 @@ class Membership:
         if not repeats and self.abort.count == arrival.aborts:
             require_leader(self._node)  # The next leader may take it as a new request.
         try:
-            async with self._turn_to_check(deadline):
+            async with self._turn_to_check(request, deadline, arrival):
                 while (reply := await self._attempt(request, deadline, arrival)) is None:
                     await self._until_step_applied(request, deadline, arrival)
                     await self._until_settled(deadline, False)
@@ -144,12 +144,17 @@ class Membership:
             raise
 
     @asynccontextmanager
-    async def _turn_to_check(self, deadline: float) -> AsyncIterator[None]:
+    async def _turn_to_check(
+        self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
+    ) -> AsyncIterator[None]:
         """Admit one request at a time. An earlier one may have a much later deadline."""
         try:
             async with asyncio.timeout_at(deadline):
                 await self._checking.acquire()
         except TimeoutError:
+            # Do not advise repeating an aborted request. A plan in flight may outlast the abort.
+            if request.kind != Kind.SET_ADDR and self.planned.is_current():
+                self._require_not_aborted(arrival)
             raise _timed_out("the leader is still busy with another membership request") from None
         try:
             yield

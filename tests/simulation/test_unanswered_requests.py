@@ -80,3 +80,35 @@ def test_a_former_leader_does_not_deny_the_change_of_a_relayed_abort(cluster):
     run.world.perform(1, lambda node: node.engine.step_down())
     done(run, 2, kind=Change.ABORT, campaign=True)
     assert run.world.leader().planned.request is None
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        (Change(kind=Change.DEMOTE, id=3), (Code.CANCELLED, Outcome.NOT_APPLIED)),
+        (Change(kind=Change.SET_ADDR, id=3, addr="host3"), (Code.TIMEOUT_UNKNOWN, Outcome.UNKNOWN)),
+    ],
+    ids=["demote", "set_addr"],
+)
+def test_an_abort_cancels_a_queued_change_that_times_out_but_no_address(cluster, command, expected):
+    run = cluster()
+    run.world.probe_seconds = 2.0
+    ask(run.world, 1, 30.0, member_change=Change(kind=Change.ADD_LEARNER, id=4, addr="host4"))
+    queued = ask(run.world, 1, 0.5, member_change=command)
+    change(run, 2, kind=Change.ABORT)
+    assert run.wait(500.0, queued.has_come)
+    assert (queued.error.code, queued.error.outcome) == expected
+
+
+def test_a_queued_repeat_is_not_denied_while_the_plan_may_outlast_an_abort(cluster):
+    run = cluster()
+    for node_id in 2, 3:
+        run.freeze(node_id)
+    add = Change(kind=Change.ADD_LEARNER, id=4, addr="host4")
+    first, queued = (ask(run.world, 1, seconds, member_change=add) for seconds in (30.0, 0.3))
+    assert run.wait(100.0, lambda: not run.world.nodes[1].planned.is_current())
+    assert change(run, 1, 0.1, kind=Change.ABORT).error.code == Code.CONF_PENDING
+    assert run.wait(300.0, queued.has_come)
+    run.mend_all()
+    assert run.wait(30_000.0, first.has_come)
+    assert (first.error, queued.error.outcome) == (None, Outcome.UNKNOWN)
