@@ -15,6 +15,7 @@ These need a command that runs alone. `tests.simulation.operating.answers` check
 from __future__ import annotations
 
 from functools import partial
+from itertools import cycle
 from typing import NamedTuple
 
 from raft import majority
@@ -35,6 +36,8 @@ _PROBE_SECONDS = (0.0, 0.02, 0.2, 1.0)
 _RIVALS = (0, 0, 4, 12)
 """Commands in a storm that a second operator sends just after those of the first."""
 _TOO_LATE = (Code.CONF_PENDING, Code.NOT_JOINT, Code.CANCELLED, Code.ALREADY_JOINT)
+_REFUSALS = (*_TOO_LATE, Code.UNKNOWN_MEMBER, Code.INVALID_CONFIG)
+"""The last two are the core's refusals of a campaign."""
 
 
 class _Before(NamedTuple):
@@ -59,6 +62,8 @@ class Operator(Mechanism):
         self._overlaps = False  # Whether the last of them came during another change.
         self._aborted = None  # The configuration at the last ABORTED.
         self._rivals = 0  # How many of `_RIVALS` are left.
+        # Whether the next abort has --campaign. A draw would shift all later ones of a seed.
+        self._campaigns = cycle((True, False))
 
     def _conf(self):
         return self.world.checker.conf
@@ -186,7 +191,10 @@ class Operator(Mechanism):
         return spare[:wanted]
 
     def _send(self, node_id, command):
+        if command.kind == Change.ABORT:
+            command.campaign = next(self._campaigns)
         flags = " --force" * command.unsafe + " --wait" * command.wait
+        flags += " --campaign" * command.campaign
         flags += " --no-wait" * command.no_wait + " --auto-finalize" * command.auto_finalize
         self.run.tell(f"at node {node_id}: {change_in_words(command)}{flags}")
         if command.kind != Change.ABORT:
@@ -243,7 +251,7 @@ class Operator(Mechanism):
         if command.kind == Change.ABORT and error is None:
             self._check_aborted(answer.response.member_change)
         elif command.kind == Change.ABORT:
-            refused = error.code in _TOO_LATE and error.outcome is Outcome.NOT_APPLIED
+            refused = error.code in _REFUSALS and error.outcome is Outcome.NOT_APPLIED
             timed_out = run.now > before.nearly_timed_out_at
             if refused and not timed_out and self._can_be_aborted(before):
                 raise run.violation("abort_refused", "an abort is refused, but is not too late")
@@ -324,8 +332,10 @@ class Operator(Mechanism):
         if self._conf() != conf or self._finalize_is_in_a_log() or not self._undisturbed():
             return
         node_id = self.rng.choice(sorted(conf.voters))
-        answer = run.request(node_id, 30 * run.election_ms / 1000, member_change={"kind": "ABORT"})
-        run.tell(f"abort at node {node_id}: {answer.error or 'done'}")
+        abort = Change(kind=Change.ABORT, campaign=next(self._campaigns))
+        answer = run.request(node_id, 30 * run.election_ms / 1000, member_change=abort)
+        flags = " --campaign" * abort.campaign
+        run.tell(f"abort{flags} at node {node_id}: {answer.error or 'done'}")
         if answer.response is None and self._conf().joint and not self._finalize_is_in_a_log():
             raise run.violation("abort_refused", "all old voters run, but the abort fails")
         world.checker.count("drill_of_abort")
