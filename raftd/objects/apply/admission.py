@@ -4,36 +4,42 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from decimal import localcontext
 from functools import lru_cache
 from itertools import islice
 from typing import Any, Final
 
+from raftd.objects.apply.former_defaults import FormerDefaults
+from raftd.objects.apply.inspection import (
+    Inspection,
+    decoded,
+    instances_in,
+    parts_in,
+    walk,
+    warn_of_hooks,
+    without_objects,
+)
 from raftd.objects.apply.recording import OBJECT_PREFIX, if_slow, own_schemas, stored_schemas
 from raftd.objects.apply.samples import load_sample
-from raftd.objects.format import classes, log, placeholders, schemas
+from raftd.objects.format import classes, placeholders, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, encode, parse, parse_text, text_of
 from raftd.objects.format.encoded import complete, defaults_in
 from raftd.objects.format.features import (
     SCHEMAS_VERSION,
-    ProbeRefused,
     applying,
     features_at,
-    probing_defaults,
-    run_factory,
     using,
     using_schemas,
 )
-from raftd.objects.format.instances import Stored, normalize, notes_in, tried
+from raftd.objects.format.instances import Stored, normalize, tried
 from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
-from raftd.objects.format.tables import DICT, STAMP, Table, row_at, sets_in
+from raftd.objects.format.tables import Table
 from raftd.objects.state.base import layout
-from raftd.objects.state.shapes import SHAPES, is_record, own_shape
+from raftd.objects.state.shapes import SHAPES, own_shape
 from raftd.objects.state.state import State
 from raftd.state_machine.interface import CannotApply, Reader
 
@@ -44,9 +50,6 @@ _STEP_VALUES: Final = 50
 
 _HASHED: Final = re.compile(r'\{"\$raftd":\["[\w ]*(set|[dD]ict|Counter)"')
 """The start of a set, or of a dict whose keys need not be strings."""
-
-_Found = tuple[str, Stored, bool]
-"""The attribute that holds an instance, the instance as JSON, and whether it is in a set or key."""
 
 
 def obstacle(
@@ -85,19 +88,7 @@ def require_parts(needs: frozenset[Need]) -> None:
             raise CannotApply(f"an argument with an extra needs {name} without the field {key}")
 
 
-class _Admission:
-    def __init__(
-        self,
-        state: State,
-        recorded: Mapping[str, Schema],
-        tables: Mapping[str, Table],
-        reader: Reader,
-    ) -> None:
-        self._reader = reader
-        self._state = state
-        self._recorded = recorded
-        self._tables = tables
-
+class _Admission(Inspection):
     def obstacles(self) -> Iterator[str]:
         for path, instance in {**self._state.prototypes, "": self._state.objects[""]}.items():
             for name in sorted(layout(type(instance)).local):
@@ -108,6 +99,7 @@ class _Admission:
                     )
         declared = classes.BY_NAME.copy()  # First, since another thread may be declaring more.
         own = own_schemas(self._state, self._recorded)
+        defaults = FormerDefaults(self._state, self._recorded, self._tables, self._reader)
         for name, schema in self._recorded.items():
             if name not in own and name in declared:
                 yield (
@@ -117,7 +109,7 @@ class _Admission:
                 )
             if name not in own:
                 yield self._renamed_class(name, schema)
-                yield from self._former_defaults(name, own)
+                yield from defaults.missing_class(name, own)
                 continue
             table = self._tables.get(name.removeprefix(OBJECT_PREFIX), Table())
             yield schemas.conflict(name, schema, own[name], table.rows)
@@ -134,7 +126,7 @@ class _Admission:
                 yield self._named_bit(name, schema, own[name])
             yield from self._changed_aliases(name, schema, own[name])
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
-                yield _without_objects(self._changed_hooks, form)
+                yield without_objects(self._changed_hooks, form)
             for key, error in form.failures.items() if form else ():
                 if key not in schema.parts:
                     yield (
@@ -151,10 +143,7 @@ class _Admission:
             if isinstance(form, classes.Record) and schema.family == schemas.DATACLASS:
                 yield from self._name_clashes(form, schema, own[name])
         # Last, since the removal of a member that is still in use has better advice.
-        for name in sorted(self._recorded.keys() & declared.keys() & own.keys()):
-            if self._recorded[name].family in schemas.RECORDS:
-                yield from self._unusable_defaults(name, self._recorded[name], own[name])
-        yield from self._unusable_shapes()
+        yield from defaults.failures({name: own[name] for name in declared.keys() & own.keys()})
 
     def _returning(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         """Check a class or a field that no member has had for a while; its values have stayed."""
@@ -171,7 +160,7 @@ class _Admission:
         elif has_fields:
             for key in retired:
                 if key in own.parts:
-                    yield _without_objects(self._unreadable_field, name, schema, key)
+                    yield without_objects(self._unreadable_field, name, schema, key)
 
     def _unreadable_field(self, name: str, schema: Schema, key: str) -> str:
         """Look for a former value at which a method would stop this member."""
@@ -198,9 +187,7 @@ class _Admission:
         }
         for where, text, _ in self._rows(name) if changed else ():
             for found in _hashed_in(text):
-                members = {
-                    one.data for one, is_key in _walk(found, name, False) if is_key
-                } & changed
+                members = {one.data for one, is_key in walk(found, name, False) if is_key} & changed
                 if members and len(parse_text(json.dumps(found))) < len(found[TAG][-1]):
                     return (
                         f"with the new value of {name}.{' or '.join(sorted(members))}, two keys or"
@@ -275,7 +262,7 @@ class _Admission:
         """
         value = json.loads(default)
         for where, text in self._new_values():
-            found = _walk(json.loads(text), name, False)
+            found = walk(json.loads(text), name, False)
             if any(one.data.get(key, value) == value for one, _ in found):
                 return (
                     f"{where} is new, and begins with the changed default of {name}.{key}; run one"
@@ -314,7 +301,7 @@ class _Admission:
         rows = (
             (where, text)
             for where, text, _ in self._rows(name)
-            if any(is_key for _, is_key in _walk(parse(text), name, False))
+            if any(is_key for _, is_key in walk(parse(text), name, False))
         )
         for where, text in islice(rows, _SAMPLES):
             try:
@@ -342,40 +329,6 @@ class _Admission:
             )
         return ""
 
-    def _former_defaults(self, gone: str, own: dict[str, Schema]) -> Iterator[str]:
-        """Look for a class that is gone in the recorded defaults, which methods still get."""
-        for name in sorted(own.keys() & self._recorded.keys()):
-            for key, part in self._recorded[name].parts.items():
-                mine = own[name].parts.get(key)
-                if self._makes_keys(gone, own[name], key, part):
-                    yield (
-                        f"the class {gone} is gone, but a ReplicatedSet needs its hooks to compare"
-                        f" {name}.{key} with a former default; declare {gone} as long as {name}"
-                    )
-                if mine is None or mine.is_required or part.is_retired:
-                    continue
-                if any(_instances_in(gone, part.default, part.unvalidated)):
-                    yield (
-                        f"the class {gone} is gone, but methods get the former default of"
-                        f" {name}.{key} until all members have the new one; declare {gone} again,"
-                        " and remove it in a later release, once no stored value has it"
-                    )
-
-    def _makes_keys(self, gone: str, own: Schema, key: str, part: schemas.Part) -> bool:
-        """Return whether a set may need hooks for a field, to make a subclass of a JSON type."""
-        schema, marker = self._recorded[gone], self._state.objects[""]._raftd_marker
-        if schema.family != schemas.HOOKS or not any(each.type for each in schema.parts.values()):
-            return False
-        is_implied = part.is_added if own.family == schemas.TUPLE else part.is_implied
-        first, implied = (part.first, part.implied) if is_implied else (None, None)
-        default = None if key in own.parts else part.default
-        return (
-            bool(own.hashing and part.is_compared)
-            and implied != default  # Otherwise the key leaves the field out.
-            and any(_instances_in(gone, first, implied, default))
-            and any(sets_in(each, marker) for each in (self._tables, self._state.initial or {}))
-        )
-
     def _missing_part(self, name: str, schema: Schema, key: str) -> str:
         part = schema.parts.get(key, schemas.Part())
         if schema.family == schemas.OBJECT:
@@ -397,54 +350,15 @@ class _Admission:
                     )
         return ""
 
-    def _unusable_defaults(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
-        """Try the former defaults that methods, keys and carried fields still use."""
-        for key, part in schema.parts.items():
-            mine = own.parts.get(key)
-            # Even a class without a hash enters keys, through hooks or ``hash=False``.
-            uses_first = mine is None or part.is_retired or part.is_implied
-            texts = (part if uses_first else part._replace(first=None)).values()
-            # An unchanged program must start, even if it cannot read its own default.
-            for text in sorted({*texts} - {*(mine.values() if mine else ())}):
-                yield _without_objects(_unusable, text, f"default of {name}.{key}")
-                if text == part.implied and own.hashing:
-                    yield _without_objects(self._unreadable_key, name, own, key, text)
-
-    def _unreadable_key(self, name: str, own: Schema, key: str, default: str) -> str:
-        """Look for a stored set whose keys need a first default that ``decode`` rejects."""
-        with localcontext(DECIMAL_CONTEXT):
-            found = placeholders.find(tried(parse_text, default))
-        inner, part = (
-            "" if found is None else found._raftd_payload[0],
-            self._recorded[name].parts[key],
-        )
-        if inner not in self._recorded or not self._makes_keys(inner, own, key, part):
-            return ""
-        # Without such items, an unchanged program may never need the default of another host.
-        where = next((where for where, _, is_item in self._rows(name) if is_item), "")
-        return where and (
-            f"the set {where} compares {name}.{key} with its first default, {default:.300}; let"
-            f" decode= and the constructor of {inner} accept it"
-        )
-
-    def _unusable_shapes(self) -> Iterator[str]:
-        """Try the removed attributes that a nested object still gets when a method makes it."""
-        initial = self._state.initial or {}
-        # Without schemas they may be from any earlier release, since none is ever forgotten.
-        for path, row in self._tables.get(SHAPES, Table()).rows.items() if self._recorded else ():
-            if path.partition(".")[0] in initial and row_at(initial, path) is None:
-                for text in filter(schemas.has_class, json.loads(row)):
-                    yield _without_objects(_unusable, text, f"initial value of {path}")
-
     def _holder_of(self, name: str, schema: Schema, key: str) -> str:
         """Return an attribute or a default that needs this member or version of a class."""
-        return self._find(name, lambda stored: key in _parts_in(stored, schema))
+        return self._find(name, lambda stored: key in parts_in(stored, schema))
 
     def _find(self, name: str, has_it: Callable[[Stored], bool]) -> str:
         """Return an attribute or a default with such an instance of a class."""
 
         def is_in(text: str | None) -> bool:
-            return any(map(has_it, _instances_in(name, text)))
+            return any(map(has_it, instances_in(name, text)))
 
         for owner, record in self._recorded.items():
             for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
@@ -468,7 +382,7 @@ class _Admission:
 
     def _changed_hooks(self, form: classes.Hooks) -> str:
         # As in an entry, where an instance that ``encode`` makes gets the fields that it lacks.
-        with using(features_at(SCHEMAS_VERSION)), if_slow(_warn_of_hooks, form.name):
+        with using(features_at(SCHEMAS_VERSION)), if_slow(warn_of_hooks, form.name):
             for where, data, version in self._samples(form):
                 with localcontext(DECIMAL_CONTEXT):
                     why = _reproduce(form, data, version, where)
@@ -485,110 +399,16 @@ class _Admission:
         found, features = self._instances(form.name), features_at(SCHEMAS_VERSION)
         while step := list(islice(found, _STEP_VALUES)):
             with using(features), using_schemas(self._recorded), localcontext(DECIMAL_CONTEXT):
-                trials = (_without_objects(_store_again, form, one, at) for at, one, _ in step)
+                trials = (without_objects(_store_again, form, one, at) for at, one, _ in step)
                 why = next(filter(None, trials), "")
             yield why
-
-    def _instances(self, name: str, containing: str = "") -> Iterator[_Found]:
-        """Yield the stored instances of a class, from rows that contain a text."""
-        for where, text, is_key in self._rows(name, containing):
-            yield from ((where, *each) for each in _walk(parse(text), name, is_key))
-
-    def _rows(self, name: str, containing: str = "") -> Iterator[tuple[str, bytes, bool]]:
-        """Yield the values that may have such instances, and whether each is an item of a set."""
-        start = b'["class",[' + (json.dumps(name).encode() if name.isascii() else b"")
-        sets, more = (
-            sets_in(self._tables, self._state.objects[""]._raftd_marker),
-            containing.encode(),
-        )
-        for path, table in self._tables.items():
-            marker = row_at(self._tables, path)
-            for key, row in () if is_record(path) else table.rows.items():
-                if start in row and more in row:
-                    text = row[STAMP.size :] if marker == DICT else row
-                    is_item = marker is not None and not marker.startswith(b"@object")
-                    where = path if is_item else join(path, key)
-                    yield where, text, path in sets
-
-
-def _without_objects(trial: Callable[..., str], *args: Any) -> str:
-    """Try hooks, unless they use a replicated object, which does not have this data yet."""
-    with suppress(ProbeRefused), probing_defaults():
-        return str(run_factory(lambda: trial(*args)))
-    return ""
-
-
-def _warn_of_hooks(name: str) -> None:
-    log.warning(
-        "the node is waiting for the hooks of %s, which it tries in its own thread; they must not"
-        " import a module that is calling start(), nor need a lock that its caller holds",
-        name,
-    )
-
-
-def _instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:
-    """Yield the instances of a class in recorded defaults."""
-    for text in defaults:
-        if text and TAG in text:
-            yield from (one for one, _ in _walk(json.loads(text), name, False))
-
-
-def _unusable(default: str, what: str) -> str:
-    """Return why a hash or an ``encode`` fails on a former default; else empty."""
-    # Nothing has checked the contents of an undeclared class, which any client can send.
-    found = tried(list, _walk(json.loads(default), None, False)) or ()
-    hashed = [one for one, is_key in found if is_key]
-    hooked = [one for one, _ in found if isinstance(classes.BY_NAME.get(one.name), classes.Hooks)]
-    # A program may import a class only at times.
-    has_all = all(one.name in classes.BY_NAME for one in hashed)
-    if (hashed or hooked) and (has_all or any(map(_lacks_part, hashed))):
-        advice = f"let __hash__ and __eq__ accept the values in {default:.300}"
-        try:
-            with localcontext(DECIMAL_CONTEXT), if_slow(_warn_of_hooks, f"a former {what}"):
-                value = parse_text(default)
-                advice = (
-                    f"let encode= store the values in {default:.300} exactly as before, and"
-                    " declare a stricter one as the next version"
-                )
-                # An unchanged decode may return an undeclared class.
-                kinds = (type(_decoded(one)) for one in hooked)
-                if text_of(value) is None and all(kind in classes.BY_TYPE for kind in kinds):
-                    raise TypeError("the result of encode= cannot be stored")
-        except (RecursionError, MemoryError):
-            raise
-        except Exception as error:
-            return (
-                f"a former {what}, which calls still use, raises {error!r:.200}; declare again"
-                f" what it needs, or {advice}"
-            )
-    return ""
-
-
-def _decoded(stored: Stored) -> Any:
-    return parse_text(json.dumps({TAG: ["class", [stored.name, stored.data]], **stored.notes}))
-
-
-def _lacks_part(stored: Stored) -> bool:
-    """Return whether a declared class lacks a member or a version that a value needs."""
-    form, schema = classes.BY_NAME.get(stored.name), applying.schemas.get(stored.name)
-    if form is None or schema is None or schema.family in schemas.RECORDS:
-        return False
-    return not form.name_set.issuperset(_parts_in(stored, schema))
-
-
-def _parts_in(stored: Stored, schema: Schema) -> list[str]:
-    """Return the members of an enum, or the version of hooks, that a value needs."""
-    if schema.family == schemas.HOOKS:
-        return [classes.version_name(stored.notes.get(VERSION, 1))]
-    notes = normalize(stored, {}, schema, json.loads).notes
-    return [each for each in notes.get(NAMES, [stored.data]) if type(each) is str]
 
 
 def classes_within_keys(row: bytes) -> set[tuple[str, str]]:
     """Pair the class of each instance in a plain set or a key with the classes inside it."""
     data = parse(complete(row))  # A hash also gets the fields that have their default.
-    keys = (one for one, is_key in _walk(data, None, False) if is_key)
-    pairs = {(key.name, inner.name) for key in keys for inner, _ in _walk(key.data, None, False)}
+    keys = (one for one, is_key in walk(data, None, False) if is_key)
+    pairs = {(key.name, inner.name) for key in keys for inner, _ in walk(key.data, None, False)}
     # Members decode the default of a field that is not recorded yet, before they drop it.
     return pairs.union(*map(classes_within_keys, defaults_in(row)))
 
@@ -637,7 +457,7 @@ def _store_again(form: classes.Hooks, stored: Stored, where: str) -> str:
     """Return why a call could not read a value and store it in the same version; else empty."""
     name, data, notes = stored
     shown, version = f"{json.dumps(data):.200} in {where}", notes.get(VERSION, 1)
-    value = _decoded(stored)
+    value = decoded(stored)
     if type(value) is placeholders.Unknown and placeholders.find(value) is value:
         return (
             f"version {version} of {name} cannot read {shown}; make its decode= and the"
@@ -659,24 +479,3 @@ def _store_again(form: classes.Hooks, stored: Stored, where: str) -> str:
             " change the value"
         )
     return ""
-
-
-def _walk(data: Any, name: str | None, is_key: bool) -> Iterator[tuple[Stored, bool]]:
-    """Yield the instances of a class, or all, in JSON, and whether each is in a set or a key."""
-    if type(data) is dict and TAG in data:
-        tag, *_, payload = data[TAG]
-        if tag == "class":
-            if name in (None, payload[0]):
-                yield Stored(payload[0], payload[1], notes_in(data)), is_key
-            yield from _walk(payload[1:], name, is_key)
-        elif tag == "defaults":
-            yield from _walk(json.loads(payload), name, is_key)
-        elif tag.lower().endswith(("dict", "counter")):
-            for key, value in payload:
-                yield from _walk(key, name, True)
-                yield from _walk(value, name, is_key)
-        else:
-            yield from _walk(payload, name, is_key or tag.endswith("set"))
-    elif type(data) in (dict, list):
-        for item in data.values() if type(data) is dict else data:
-            yield from _walk(item, name, is_key)

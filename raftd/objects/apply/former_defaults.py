@@ -1,0 +1,147 @@
+"""Checks that this member's code can still use the defaults that the log has recorded."""
+
+import json
+from collections.abc import Iterator
+from decimal import localcontext
+
+from raftd.objects.apply.inspection import (
+    Inspection,
+    decoded,
+    instances_in,
+    parts_in,
+    walk,
+    warn_of_hooks,
+    without_objects,
+)
+from raftd.objects.apply.recording import if_slow
+from raftd.objects.format import classes, placeholders, schemas
+from raftd.objects.format.codec import parse_text, text_of
+from raftd.objects.format.features import applying
+from raftd.objects.format.instances import Stored, tried
+from raftd.objects.format.schemas import Schema
+from raftd.objects.format.standard_types import DECIMAL_CONTEXT
+from raftd.objects.format.tables import Table, row_at, sets_in
+from raftd.objects.state.shapes import SHAPES
+
+
+class FormerDefaults(Inspection):
+    """Each check yields obstacles to a start, or empty texts."""
+
+    def failures(self, own: dict[str, Schema]) -> Iterator[str]:
+        """Try the hashes and hooks in the former defaults of these classes, and in shapes."""
+        for name in sorted(self._recorded.keys() & own.keys()):
+            if self._recorded[name].family in schemas.RECORDS:
+                yield from self._unusable_defaults(name, self._recorded[name], own[name])
+        yield from self._unusable_shapes()
+
+    def missing_class(self, gone: str, own: dict[str, Schema]) -> Iterator[str]:
+        """Look for a class that is gone in the recorded defaults, which methods still get."""
+        for name in sorted(own.keys() & self._recorded.keys()):
+            for key, part in self._recorded[name].parts.items():
+                mine = own[name].parts.get(key)
+                if self._makes_keys(gone, own[name], key, part):
+                    yield (
+                        f"the class {gone} is gone, but a ReplicatedSet needs its hooks to compare"
+                        f" {name}.{key} with a former default; declare {gone} as long as {name}"
+                    )
+                if mine is None or mine.is_required or part.is_retired:
+                    continue
+                if any(instances_in(gone, part.default, part.unvalidated)):
+                    yield (
+                        f"the class {gone} is gone, but methods get the former default of"
+                        f" {name}.{key} until all members have the new one; declare {gone} again,"
+                        " and remove it in a later release, once no stored value has it"
+                    )
+
+    def _makes_keys(self, gone: str, own: Schema, key: str, part: schemas.Part) -> bool:
+        """Return whether a set may need hooks for a field, to make a subclass of a JSON type."""
+        schema, marker = self._recorded[gone], self._state.objects[""]._raftd_marker
+        if schema.family != schemas.HOOKS or not any(each.type for each in schema.parts.values()):
+            return False
+        is_implied = part.is_added if own.family == schemas.TUPLE else part.is_implied
+        first, implied = (part.first, part.implied) if is_implied else (None, None)
+        default = None if key in own.parts else part.default
+        return (
+            bool(own.hashing and part.is_compared)
+            and implied != default  # Otherwise the key leaves the field out.
+            and any(instances_in(gone, first, implied, default))
+            and any(sets_in(each, marker) for each in (self._tables, self._state.initial or {}))
+        )
+
+    def _unusable_defaults(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
+        """Try the former defaults that methods, keys and carried fields still use."""
+        for key, part in schema.parts.items():
+            mine = own.parts.get(key)
+            # Even a class without a hash enters keys, through hooks or ``hash=False``.
+            uses_first = mine is None or part.is_retired or part.is_implied
+            texts = (part if uses_first else part._replace(first=None)).values()
+            # An unchanged program must start, even if it cannot read its own default.
+            for text in sorted({*texts} - {*(mine.values() if mine else ())}):
+                yield without_objects(_unusable, text, f"default of {name}.{key}")
+                if text == part.implied and own.hashing:
+                    yield without_objects(self._unreadable_key, name, own, key, text)
+
+    def _unreadable_key(self, name: str, own: Schema, key: str, default: str) -> str:
+        """Look for a stored set whose keys need a first default that ``decode`` rejects."""
+        with localcontext(DECIMAL_CONTEXT):
+            found = placeholders.find(tried(parse_text, default))
+        inner, part = (
+            "" if found is None else found._raftd_payload[0],
+            self._recorded[name].parts[key],
+        )
+        if inner not in self._recorded or not self._makes_keys(inner, own, key, part):
+            return ""
+        # Without such items, an unchanged program may never need the default of another host.
+        where = next((where for where, _, is_item in self._rows(name) if is_item), "")
+        return where and (
+            f"the set {where} compares {name}.{key} with its first default, {default:.300}; let"
+            f" decode= and the constructor of {inner} accept it"
+        )
+
+    def _unusable_shapes(self) -> Iterator[str]:
+        """Try the removed attributes that a nested object still gets when a method makes it."""
+        initial = self._state.initial or {}
+        # Without schemas they may be from any earlier release, since none is ever forgotten.
+        for path, row in self._tables.get(SHAPES, Table()).rows.items() if self._recorded else ():
+            if path.partition(".")[0] in initial and row_at(initial, path) is None:
+                for text in filter(schemas.has_class, json.loads(row)):
+                    yield without_objects(_unusable, text, f"initial value of {path}")
+
+
+def _unusable(default: str, what: str) -> str:
+    """Return why a hash or an ``encode`` fails on a former default; else empty."""
+    # Nothing has checked the contents of an undeclared class, which any client can send.
+    found = tried(list, walk(json.loads(default), None, False)) or ()
+    hashed = [one for one, is_key in found if is_key]
+    hooked = [one for one, _ in found if isinstance(classes.BY_NAME.get(one.name), classes.Hooks)]
+    # A program may import a class only at times.
+    has_all = all(one.name in classes.BY_NAME for one in hashed)
+    if (hashed or hooked) and (has_all or any(map(_lacks_part, hashed))):
+        advice = f"let __hash__ and __eq__ accept the values in {default:.300}"
+        try:
+            with localcontext(DECIMAL_CONTEXT), if_slow(warn_of_hooks, f"a former {what}"):
+                value = parse_text(default)
+                advice = (
+                    f"let encode= store the values in {default:.300} exactly as before, and"
+                    " declare a stricter one as the next version"
+                )
+                # An unchanged decode may return an undeclared class.
+                kinds = (type(decoded(one)) for one in hooked)
+                if text_of(value) is None and all(kind in classes.BY_TYPE for kind in kinds):
+                    raise TypeError("the result of encode= cannot be stored")
+        except (RecursionError, MemoryError):
+            raise
+        except Exception as error:
+            return (
+                f"a former {what}, which calls still use, raises {error!r:.200}; declare again"
+                f" what it needs, or {advice}"
+            )
+    return ""
+
+
+def _lacks_part(stored: Stored) -> bool:
+    """Return whether a declared class lacks a member or a version that a value needs."""
+    form, schema = classes.BY_NAME.get(stored.name), applying.schemas.get(stored.name)
+    if form is None or schema is None or schema.family in schemas.RECORDS:
+        return False
+    return not form.name_set.issuperset(parts_in(stored, schema))
