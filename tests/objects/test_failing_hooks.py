@@ -414,3 +414,32 @@ def test_the_refusal_names_a_module_that_a_former_default_needs():
     node = Cluster(source.format(hooks.format("json"))).nodes[0]
     with pytest.raises(Refused, match=r"Account\.limit.*absent_library"):
         node.start(Program(source.format(hooks.format("absent_library"))), node.checkpoint())
+
+
+_ZONES = """
+import dataclasses, raftd
+
+class Zone(str):
+    def __init__(self, name): assert name in (HOST, "any")
+raftd.storable(Zone, encode=str, decode=Zone)
+
+@raftd.storable
+@dataclasses.dataclass(frozen=True)
+class Place:
+    zone: Zone = Zone(HOST)
+
+@raftd.storable
+@dataclasses.dataclass(frozen=True)
+class Job:
+    place: Place = dataclasses.field(compare=False)
+
+job, Root = Job(Place(Zone("any"))), raftd.ReplicatedSet
+"""
+
+
+def test_a_rejected_default_outside_the_keys_does_not_prevent_a_start():
+    cluster = Cluster("HOST = 'eu'" + _ZONES)
+    node = cluster.nodes[0]
+    cluster.call(node, "add", node.program.enter().job)
+    node.start(Program("HOST = 'us'" + _ZONES), node.checkpoint())
+    assert cluster.call(node, "discard", node.program.enter().job)

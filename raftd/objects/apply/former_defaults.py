@@ -13,11 +13,12 @@ from raftd.objects.apply.inspection import (
     warn_of_hooks,
     without_objects,
 )
-from raftd.objects.apply.recording import if_slow
+from raftd.objects.apply.recording import if_slow, stored_schemas
 from raftd.objects.format import classes, placeholders, schemas
-from raftd.objects.format.codec import parse_text, text_of
-from raftd.objects.format.features import applying
+from raftd.objects.format.codec import decode, hashable, parse_text, text_of
+from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.format.instances import Stored, tried
+from raftd.objects.format.keys import key_of
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
 from raftd.objects.format.tables import Table, row_at, sets_in
@@ -78,25 +79,30 @@ class FormerDefaults(Inspection):
             # An unchanged program must start, even if it cannot read its own default.
             for text in sorted({*texts} - {*(mine.values() if mine else ())}):
                 yield without_objects(_unusable, text, f"default of {name}.{key}")
-                if text == part.implied and own.hashing:
-                    yield without_objects(self._unreadable_key, name, own, key, text)
+                yield without_objects(self._undecodable, name, own, key, text)
 
-    def _unreadable_key(self, name: str, own: Schema, key: str, default: str) -> str:
-        """Look for a stored set whose keys need a first default that ``decode`` rejects."""
+    def _undecodable(self, name: str, own: Schema, key: str, default: str) -> str:
+        """Return who needs a former default that ``decode`` rejects; else empty."""
         with localcontext(DECIMAL_CONTEXT):
-            found = placeholders.find(tried(parse_text, default))
-        inner, part = (
-            "" if found is None else found._raftd_payload[0],
-            self._recorded[name].parts[key],
-        )
-        if inner not in self._recorded or not self._makes_keys(inner, own, key, part):
-            return ""
-        # Without such items, an unchanged program may never need the default of another host.
-        where = next((where for where, _, is_item in self._rows(name) if is_item), "")
-        return where and (
-            f"the set {where} compares {name}.{key} with its first default, {default:.300}; let"
-            f" decode= and the constructor of {inner} accept it"
-        )
+            for inner in sorted(_rejected_in(default) & self._recorded.keys()):
+                if use := next(self._uses(name, own, key, default, inner), ""):
+                    return (
+                        f"{inner} cannot read a former default of {name}.{key}, {default:.300},"
+                        f" which {use}; let its decode= and constructor accept that value"
+                    )
+        return ""
+
+    def _uses(self, name: str, own: Schema, key: str, default: str, inner: str) -> Iterator[str]:
+        """Yield the uses that would stop this member; an unchanged program may have none."""
+        part, mine = self._recorded[name].parts[key], own.parts.get(key)
+        if own.hashing and any(each.type for each in self._recorded[inner].parts.values()):
+            is_carried = mine is None and default == part.default  # Also by each new item.
+            needs_all = is_carried and self._makes_keys(inner, own, key, part)
+            # Calls must not find the keys of this trial in the cache of their schemas.
+            copies = stored_schemas(self._tables)
+            for where, row, is_item in self._rows(name):
+                if is_item and (needs_all or _lacks_key(row, copies)):
+                    yield f"the keys of the set {where} need"
 
     def _unusable_shapes(self) -> Iterator[str]:
         """Try the removed attributes that a nested object still gets when a method makes it."""
@@ -137,6 +143,22 @@ def _unusable(default: str, what: str) -> str:
                 f" what it needs, or {advice}"
             )
     return ""
+
+
+def _rejected_in(default: str) -> set[str]:
+    """Return the declared classes whose own ``decode`` fails on a part of a default."""
+    names = set()
+    for one, _ in tried(list, walk(json.loads(default), None, False)) or ():
+        if isinstance(classes.BY_NAME.get(one.name), classes.Hooks):
+            value = tried(decoded, one)
+            if type(value) is placeholders.Unknown and placeholders.find(value) is value:
+                names.add(one.name)
+    return names
+
+
+def _lacks_key(item: bytes, recorded: dict[str, Schema]) -> bool:
+    with using_schemas(recorded):
+        return tried(lambda: key_of(hashable(decode(item)))) is None
 
 
 def _lacks_part(stored: Stored) -> bool:

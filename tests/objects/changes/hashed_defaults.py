@@ -107,9 +107,40 @@ raftd.storable(Code, encode={base}, decode=Code)
 Root = raftd.ReplicatedSet
 """
 _HEADERS = "@dataclasses.dataclass(frozen=True)\nclass Item", "class Item(typing.NamedTuple)"
+_STRICTER = """
+import dataclasses, pydantic, raftd, typing
+
+class Code(str):
+    def __init__(self, text): assert text or not STRICT
+raftd.storable(Code, encode=str, decode=Code)
+
+@dataclasses.dataclass(frozen=True)
+class Mail:
+    text: str
+    def __post_init__(self): assert self.text or not STRICT
+raftd.storable(Mail, encode=lambda mail: mail.text, decode=Mail)
+
+class Root(raftd.Replicated):
+    def __init__(self): self.queued, self.unique = raftd.ReplicatedQueue(), raftd.ReplicatedSet()
+    @raftd.replicated
+    def run(self): {method}
+
+@raftd.storable
+{header}:
+    number: int = 0
+"""
+_MODEL = "class Item(pydantic.BaseModel, frozen=True)"
+_REJECTED = "Code('')", "Mail('')", "(Code(''), Mail(''))", "(Mail(''), Code(''))"
+# A method, and the default in each release; the last one is strict. Empty: it lacks the field.
+_USES = {
+    "a key": ("self.unique.add(Item(code=1))", "{}", "None", "None"),
+    "a carried key": ("self.unique.add(Item())", "", "None", "{}", "", ""),
+}
 
 
 def trials():
+    for each in product(_USES, _REJECTED, (*_HEADERS, _MODEL)):
+        yield "A new decode rejects the default of {}: {} in {!r}.".format(*each), run_use, each
     for each in product(("str", "int", "tuple", "frozenset"), _HEADERS):
         yield "A new decode rejects a former {} in {!r}.".format(*each), run_decode, each
     for each in product(("a field", "a default", "a new class"), _VALUES, _HOOKS):
@@ -285,6 +316,26 @@ def run_decode(base, header):
             raise Wrong(f"refused: {error}") from None
         first.start(Program(lenient), disk)
     _apply_on_all(cluster, "add", cluster.nodes[1].program.enter().Item(2))
+
+
+def run_use(use, rejected, header):
+    method, *defaults = _USES[use]
+    source = _STRICTER.format(method=method, header=header)
+    fields = [each and "    code: object = " + each.format(rejected) for each in defaults]
+    first, *between, last = ("STRICT = False" + source + field for field in fields)
+    cluster = Cluster(first)
+    _apply_on_all(cluster, "run")
+    for release in between:
+        _roll(cluster, release)
+    node = cluster.nodes[0]
+    disk = node.checkpoint()
+    try:
+        node.start(Program(last.replace("STRICT = False", "STRICT = True")), disk)
+    except Refused as error:
+        if "Item.code" not in str(error) or ("key" in use and "Code" not in rejected):
+            raise Wrong(f"refused: {error}") from None
+        node.start(Program(last), disk)
+    _apply_on_all(cluster, "run")
 
 
 def run_made(maker, hooks):
