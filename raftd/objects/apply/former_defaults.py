@@ -15,7 +15,7 @@ from raftd.objects.apply.inspection import (
 )
 from raftd.objects.apply.recording import if_slow, stored_schemas
 from raftd.objects.format import classes, placeholders, schemas
-from raftd.objects.format.codec import decode, hashable, parse_text, text_of
+from raftd.objects.format.codec import decode, hashable, parse, parse_text, text_of
 from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.format.instances import Stored, tried
 from raftd.objects.format.keys import key_of
@@ -95,6 +95,11 @@ class FormerDefaults(Inspection):
     def _uses(self, name: str, own: Schema, key: str, default: str, inner: str) -> Iterator[str]:
         """Yield the uses that would stop this member; an unchanged program may have none."""
         part, mine = self._recorded[name].parts[key], own.parts.get(key)
+        if mine and part.is_added and default == part.first:
+            for where, row, _ in self._rows(name):
+                is_older = any(key not in one.data for one, _ in walk(parse(row), name, False))
+                if is_older and _has_placeholder(row):
+                    yield f"older values in {where} have until you change them"
         if own.hashing and any(each.type for each in self._recorded[inner].parts.values()):
             is_carried = mine is None and default == part.default  # Also by each new item.
             needs_all = is_carried and self._makes_keys(inner, own, key, part)
@@ -154,6 +159,10 @@ def _rejected_in(default: str) -> set[str]:
             if type(value) is placeholders.Unknown and placeholders.find(value) is value:
                 names.add(one.name)
     return names
+
+
+def _has_placeholder(row: bytes) -> bool:
+    return placeholders.find(tried(decode, row)) is not None
 
 
 def _lacks_key(item: bytes, recorded: dict[str, Schema]) -> bool:
