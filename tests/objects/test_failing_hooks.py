@@ -443,3 +443,18 @@ def test_a_rejected_default_outside_the_keys_does_not_prevent_a_start():
     cluster.call(node, "add", node.program.enter().job)
     node.start(Program("HOST = 'us'" + _ZONES), node.checkpoint())
     assert cluster.call(node, "discard", node.program.enter().job)
+
+
+def test_a_class_that_gets_no_schema_is_named(caplog):
+    source = _LIMIT.format(
+        "encode=lambda money: __import__('json') and str(money), decode=Money", 1
+    )
+    cluster = Cluster(source, 3)
+    node = cluster.nodes[0]
+    node.start(Program(source.replace("json", "absent_library")), node.checkpoint())
+    cluster.raise_version(4)
+    assert "members differ in Account, so it has no schema" in caplog.text
+    assert "Account.limit cannot be stored" in caplog.text
+    node.start(Program(source), node.checkpoint())
+    cluster.prepare(node)
+    assert "Account" in node.machine.state.schemas

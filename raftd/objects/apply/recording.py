@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
-from itertools import pairwise
+from itertools import pairwise, permutations
 from typing import Any, Final
 
 from raftd.objects.format import classes, log, schemas
@@ -175,6 +175,9 @@ def next_command(
     for name in sorted({*state.schemas, *(name for member in each for name in member)}):
         having = [member[name] for member in each if name in member]
         if (schema := schemas.successor(name, state.schemas.get(name), having)) is None:
+            if name not in state.schemas:
+                conflicts = (schemas.conflict(name, *pair) for pair in permutations(having, 2))
+                _warn_of_conflict(name, next(filter(None, conflicts), "give all the same class"))
             continue
         if (size := entry_size((name, schema.text()))) <= entry_bytes:
             changed.append((name, schema.text()))
@@ -183,6 +186,13 @@ def next_command(
     # Large enums come last, because calls are less likely to wait for them.
     changed.sort(key=lambda pair: len(pair[1]))
     return record_command(schemas=dict(next(chunks(changed, entry_bytes)))) if changed else None
+
+
+@lru_cache(1024)
+def _warn_of_conflict(name: str, why: str) -> None:
+    log.warning(
+        "members differ in %s, so it has no schema, and any change of it is unsafe: %s", name, why
+    )
 
 
 def outgrown(state: State, entry_bytes: int) -> str:
