@@ -3,6 +3,9 @@
 import json
 from collections.abc import Iterator
 from decimal import localcontext
+from itertools import groupby, islice
+from operator import itemgetter
+from typing import Final
 
 from raftd.objects.apply.inspection import (
     Inspection,
@@ -23,6 +26,9 @@ from raftd.objects.format.schemas import Schema
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
 from raftd.objects.format.tables import Table, row_at, sets_in
 from raftd.objects.state.shapes import SHAPES
+
+_KEYS: Final = 100
+"""Items of each set whose keys are tried; a correct program may repeat that at every start."""
 
 
 class FormerDefaults(Inspection):
@@ -99,14 +105,16 @@ class FormerDefaults(Inspection):
             for where, row, _ in self._rows(name):
                 is_older = any(key not in one.data for one, _ in walk(parse(row), name, False))
                 if is_older and _has_placeholder(row):
-                    yield f"older values in {where} have until you change them"
-        if own.hashing and any(each.type for each in self._recorded[inner].parts.values()):
+                    yield f"older values in {where} have until you assign that field"
+        is_subclass = any(each.type for each in self._recorded[inner].parts.values())
+        if own.hashing and part.is_compared and is_subclass:
             is_carried = mine is None and default == part.default  # Also by each new item.
             needs_all = is_carried and self._makes_keys(inner, own, key, part)
             # Calls must not find the keys of this trial in the cache of their schemas.
             copies = stored_schemas(self._tables)
-            for where, row, is_item in self._rows(name):
-                if is_item and (needs_all or _lacks_key(row, copies)):
+            items = (found for found in self._rows(name) if found[2])
+            for where, rows in groupby(items, itemgetter(0)):
+                if needs_all or any(_lacks_key(row, copies) for _, row, _ in islice(rows, _KEYS)):
                     yield f"the keys of the set {where} need"
 
     def _unusable_shapes(self) -> Iterator[str]:
