@@ -458,3 +458,23 @@ def test_a_class_that_gets_no_schema_is_named(caplog):
     node.start(Program(source), node.checkpoint())
     cluster.prepare(node)
     assert "Account" in node.machine.state.schemas
+
+
+@pytest.mark.parametrize("failure", ["__import__('absent_library')", "{}['key']", "object()"])
+@pytest.mark.parametrize("is_older", [True, False])
+def test_no_schema_replaces_a_default_that_cannot_be_encoded_yet(failure, is_older):
+    working = _LIMIT.format("encode=lambda money: str(money), decode=Money", 7)
+    cluster = Cluster(
+        working.replace("limit: Money = Money(7)", "pass") if is_older else working, 3
+    )
+    node = cluster.nodes[0]
+    cluster.call(node, "set", "a", node.program.enter().Account())
+    for each in cluster.nodes:
+        each.start(Program(working.replace("str(money)", failure)), each.checkpoint())
+    cluster.raise_version(4)
+    assert ("Account" in node.machine.state.schemas) != is_older
+    for each in cluster.nodes:
+        each.start(Program(working), each.checkpoint())
+        cluster.prepare(each)
+    assert "Account" in node.machine.state.schemas
+    assert cluster.call(node, "pop", "a").limit == 7

@@ -22,9 +22,9 @@ from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.format.instances import notes_in
 from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.schemas import Part, Schema
-from raftd.objects.format.tables import REVISION_OFFSET, STAMP, Table, sets_in
+from raftd.objects.format.tables import DICT, REVISION_OFFSET, STAMP, Table, sets_in
 from raftd.objects.state.base import attributes_of, layout
-from raftd.objects.state.shapes import SCHEMAS
+from raftd.objects.state.shapes import SCHEMAS, is_record
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
 from raftd.state_machine.catalog import cached_by_features
@@ -179,13 +179,52 @@ def next_command(
                 conflicts = (schemas.conflict(name, *pair) for pair in permutations(having, 2))
                 _warn_of_conflict(name, next(filter(None, conflicts), "give all the same class"))
             continue
-        if (size := entry_size((name, schema.text()))) <= entry_bytes:
+        if name not in state.schemas and (key := _lost_default(state, name, schema)):
+            _warn_of_default(name, key)
+        elif (size := entry_size((name, schema.text()))) <= entry_bytes:
             changed.append((name, schema.text()))
         elif having:
             warn_of_entry(f"the schema of {name}", size, "changes of the class are not checked")
     # Large enums come last, because calls are less likely to wait for them.
     changed.sort(key=lambda pair: len(pair[1]))
     return record_command(schemas=dict(next(chunks(changed, entry_bytes)))) if changed else None
+
+
+def _lost_default(state: State, name: str, schema: Schema) -> str:
+    """Return a field that this first schema would turn into None, in rows that lack it."""
+    unstorable = {key for key, part in schema.parts.items() if part.is_unstorable}
+    lacked: set[str] = set()
+
+    def check(found: dict[str, Any]) -> dict[str, Any]:
+        match found.get(TAG):
+            case ["defaults", str(text)]:
+                return dict(scan(text))
+            case ["class", [stored, *fields]] if stored == name:
+                lacked.update(unstorable.difference(*fields))
+        return found
+
+    scan = json.JSONDecoder(object_hook=check).decode
+    start = b'["class",[' + (json.dumps(name).encode() if name.isascii() else b"")
+    for path, table in state.tables.items() if unstorable else ():
+        skip = STAMP.size * (state.row(path) == DICT)
+        for row in () if is_record(path) else table.rows.values():
+            if start in row:
+                with suppress(ValueError, TypeError):  # It may be of another class of this name.
+                    scan(row[skip:].decode())
+                if lacked:
+                    return min(lacked)
+    return ""
+
+
+@lru_cache(1024)
+def _warn_of_default(name: str, key: str) -> None:
+    log.warning(
+        "%s has no schema, and any change of it is unsafe: older values lack its field %s, whose"
+        " default cannot be stored; declare the class of that default, and set up all that its"
+        " encode= needs or imports before start(), on all members",
+        name,
+        key,
+    )
 
 
 @lru_cache(1024)
