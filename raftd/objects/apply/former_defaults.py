@@ -25,6 +25,7 @@ from raftd.objects.format.keys import key_of
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
 from raftd.objects.format.tables import Table, row_at, sets_in
+from raftd.objects.state.base import is_built_in
 from raftd.objects.state.shapes import SHAPES
 
 _KEYS: Final = 100
@@ -101,6 +102,12 @@ class FormerDefaults(Inspection):
     def _uses(self, name: str, own: Schema, key: str, default: str, inner: str) -> Iterator[str]:
         """Yield the uses that would stop this member; an unchanged program may have none."""
         part, mine = self._recorded[name].parts[key], own.parts.get(key)
+        is_optional = mine and not (mine.is_required or part.is_retired)
+        if is_optional and default in (part.default, part.unvalidated):
+            # A built-in collection makes no instance.
+            has_methods = not all(is_built_in(type(each)) for each in self._state.objects.values())
+            if has_methods and _has_placeholder(default.encode()):
+                yield "methods get until all members have the new one"
         if mine and part.is_added and default == part.first:
             for where, row, _ in self._rows(name):
                 is_older = any(key not in one.data for one, _ in walk(parse(row), name, False))

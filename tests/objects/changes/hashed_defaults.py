@@ -133,6 +133,7 @@ _MODEL = "class Item(pydantic.BaseModel, frozen=True)"
 _REJECTED = "Code('')", "Mail('')", "(Code(''), Mail(''))", "(Mail(''), Code(''))"
 # A method, and the default in each release; the last one is strict. Empty: it lacks the field.
 _USES = {
+    "a method": ("Item()", "{}", "None"),
     "an older value": ("self.queued.put(Item()); list(self.queued)", "", "{}", "None", "None"),
     "a key": ("self.unique.add(Item(code=1))", "{}", "None", "None"),
     "a carried key": ("self.unique.add(Item())", "", "None", "{}", "", ""),
