@@ -5,7 +5,7 @@ import pytest
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
-from tests.simulation.test_combined import change, cluster, done
+from tests.simulation.test_combined import apart, change, cluster, done, heal
 
 __all__ = ["cluster"]
 
@@ -112,3 +112,50 @@ def test_a_queued_repeat_is_not_denied_while_the_plan_may_outlast_an_abort(clust
     run.mend_all()
     assert run.wait(30_000.0, first.has_come)
     assert (first.error, queued.error.outcome) == (None, Outcome.UNKNOWN)
+
+
+def _abort_without_forwarding(run, asked):
+    assert run.wait(20_000.0, lambda: not run.world.nodes[asked].raft.leader_id)
+    abort = Change(kind=Change.ABORT, campaign=True)
+    return run.request(asked, 10.0, no_forward=True, member_change=abort)
+
+
+def test_without_forwarding_only_an_old_voter_campaigns(cluster):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, voters=[4, 5], addrs={4: "host4", 5: "host5"})
+    assert run.wait(5000.0, run.world.nodes[4].raft.prs.is_in_membership_change)
+    run.kill(5)
+    assert _abort_without_forwarding(run, 4).error.code == Code.NOT_LEADER
+    assert _abort_without_forwarding(run, 1).error is None
+
+
+def test_without_forwarding_a_member_does_not_deny_a_change_that_it_missed(cluster):
+    run = cluster()
+    run.sever(apart([3], [1, 2]))
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2])
+    assert _abort_without_forwarding(run, 3).error.code == Code.NOT_LEADER
+
+
+def test_an_abort_is_not_refused_because_a_demoted_voter_cannot_campaign(cluster):
+    run = cluster()
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    assert run.wait(5000.0, lambda: run.world.nodes[4].raft.prs.to_conf_state().learners == [4])
+    run.sever(apart([4], [1, 2, 3]))
+    done(run, 1, kind=Change.DEMOTE, id=3)
+    done(run, 3, kind=Change.BEGIN, voters=[1, 2, 3], learners=[4])
+    for node_id in 1, 2:
+        run.kill(node_id)
+    heal(run)
+    assert run.wait(20_000.0, lambda: not any(run.world.nodes[k].raft.leader_id for k in (3, 4)))
+    assert change(run, 4, kind=Change.ABORT).error.code == Code.NO_QUORUM
+
+
+def test_an_abort_is_not_refused_because_an_old_voter_missed_the_asked_member(cluster):
+    run = cluster()
+    run.sever(apart([3], [1, 2]))
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 4])
+    for node_id in 1, 2:
+        run.kill(node_id)
+    assert run.wait(20_000.0, lambda: not any(run.world.nodes[k].raft.leader_id for k in (3, 4)))
+    assert change(run, 4, kind=Change.ABORT).error.code == Code.NO_QUORUM

@@ -165,9 +165,10 @@ class MembershipService(HandlerGroup):
         """Have the leader abort a change; without one, a voter of the old configuration."""
         node, change = self._node, request.member_change
         # A member that knows of no change may have missed it, so it leaves the answer to a leader.
-        # So does one that is no old voter, and therefore cannot campaign.
+        # So does one that is no old voter, and therefore cannot campaign. Another member's
+        # call to campaign is always tried: that member knows which refusals to disregard.
         old = self._view.members.to_conf_state().voters_outgoing
-        decides = node.id in old or request.no_forward
+        decides = node.id in old or caller.via
         try:
             if change.campaign and decides and not node.is_leader and not node.cluster.leader:
                 return await self._member.membership.abort.by_force(change, end)
@@ -217,6 +218,8 @@ class MembershipService(HandlerGroup):
                     reply = await self._member.membership.abort.by_force(change, end)
                 else:
                     response = await self._service.ask(caller, peer_id, request, left)
+                    if response.error.code == Code.NOT_MEMBER and not response.leader:
+                        continue  # It may have missed the addition of this node.
                     if response.HasField("error"):
                         raise error_from_message(response.error)
                     reply = response.member_change
@@ -225,10 +228,10 @@ class MembershipService(HandlerGroup):
                 if error.outcome is Outcome.UNKNOWN:
                     raise  # It may have been elected, so the request begins anew.
                 # A member without a leader cannot tell that it is too late, or that there is
-                # nothing to abort.
+                # nothing to abort. This node may also have missed that a voter was demoted.
                 if error.code == Code.CONF_PENDING and not node.cluster.leader:
                     refusals[peer_id] = error.message
-                elif error.code != Code.NOT_JOINT:
+                elif error.code not in (Code.NOT_JOINT, Code.UNKNOWN_MEMBER):
                     failure = error
             else:
                 reply.warnings.append(
