@@ -360,16 +360,17 @@ class _Admission(Inspection):
         def is_in(text: str | None) -> bool:
             return any(map(has_it, instances_in(name, text)))
 
+        if where := next((at for at, one, _ in self._instances(name) if has_it(one)), ""):
+            return where
         for owner, record in self._recorded.items():
             for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
-                older = (field not in one.data for _, one, _ in self._instances(owner))
                 if not part.is_retired and (
                     is_in(part.default)
                     or is_in(part.unvalidated)
-                    or (is_in(part.first) and any(older))
+                    or (is_in(part.first) and any(self._with_first(owner, field)))
                 ):
                     return f"the default of {owner}.{field}"
-        return next((where for where, one, _ in self._instances(name) if has_it(one)), "")
+        return ""
 
     def _samples(self, form: classes.Hooks) -> Iterator[tuple[str, bytes, int]]:
         """Yield values that the hooks have once reproduced: their place, data and version."""

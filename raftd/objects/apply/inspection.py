@@ -8,6 +8,7 @@ from typing import Any
 from raftd.objects.format import classes, log, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, parse, parse_text
+from raftd.objects.format.encoded import fields_in, row_filter
 from raftd.objects.format.features import (
     ProbeRefused,
     probing_defaults,
@@ -45,21 +46,37 @@ class Inspection:
         for where, text, is_key in self._rows(name, containing):
             yield from ((where, *each) for each in walk(parse(text), name, is_key))
 
+    def _with_first(self, name: str, key: str) -> Iterator[tuple[str, bytes]]:
+        """Yield the values in which a field has its first default, even through that of another."""
+        fields = [(name, key)]
+        for owner, field in fields:
+            has_it = _test_for_first(owner, field, self._recorded[owner])
+            yield from ((where, row) for where, row, _ in self._rows(owner) if has_it(row))
+            fields.extend(
+                (outer, each)
+                for outer, schema in self._recorded.items()
+                for each, part in schema.parts.items()
+                if schemas.has_class(part.first) and not part.is_retired
+                if (outer, each) not in fields and has_it(str(part.first).encode())
+            )
+
     def _rows(self, name: str, containing: str = "") -> Iterator[tuple[str, bytes, bool]]:
         """Yield the values that may have such instances, and whether each is an item of a set."""
-        start = b'["class",[' + (json.dumps(name).encode() if name.isascii() else b"")
-        sets, more = (
-            sets_in(self._tables, self._state.objects[""]._raftd_marker),
-            containing.encode(),
-        )
+        may_have = row_filter(name, containing)
+        sets = sets_in(self._tables, self._state.objects[""]._raftd_marker)
         for path, table in self._tables.items():
             marker = row_at(self._tables, path)
             for key, row in () if is_record(path) else table.rows.items():
-                if start in row and more in row:
+                if may_have(row):
                     text = row[STAMP.size :] if marker == DICT else row
                     is_item = marker is not None and not marker.startswith(b"@object")
                     where = path if is_item else join(path, key)
                     yield where, text, path in sets
+
+
+def _test_for_first(name: str, key: str, schema: Schema) -> Callable[[bytes], bool]:
+    first = json.loads(schema.parts[key].first or "null")
+    return lambda row: any(each.get(key, first) == first for each in fields_in(row, name))
 
 
 def walk(data: Any, name: str | None, is_key: bool) -> Iterator[tuple[Stored, bool]]:

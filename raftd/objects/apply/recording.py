@@ -18,6 +18,7 @@ from raftd.objects.format import classes, log, schemas
 from raftd.objects.format.calls import Command
 from raftd.objects.format.codec import TAG, decode_given, own_schema, parse_text, text_of
 from raftd.objects.format.defaults import follow
+from raftd.objects.format.encoded import fields_in, row_filter
 from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.format.instances import notes_in
 from raftd.objects.format.namespaces import members_of
@@ -193,25 +194,12 @@ def next_command(
 def _lost_default(state: State, name: str, schema: Schema) -> str:
     """Return a field that this first schema would turn into None, in rows that lack it."""
     unstorable = {key for key, part in schema.parts.items() if part.is_unstorable}
-    lacked: set[str] = set()
-
-    def check(found: dict[str, Any]) -> dict[str, Any]:
-        match found.get(TAG):
-            case ["defaults", str(text)]:
-                return dict(scan(text))
-            case ["class", [stored, *fields]] if stored == name:
-                lacked.update(unstorable.difference(*fields))
-        return found
-
-    scan = json.JSONDecoder(object_hook=check).decode
-    start = b'["class",[' + (json.dumps(name).encode() if name.isascii() else b"")
+    may_have = row_filter(name)
     for path, table in state.tables.items() if unstorable else ():
         skip = STAMP.size * (state.row(path) == DICT)
         for row in () if is_record(path) else table.rows.values():
-            if start in row:
-                with suppress(ValueError, TypeError):  # It may be of another class of this name.
-                    scan(row[skip:].decode())
-                if lacked:
+            for fields in fields_in(row[skip:], name) if may_have(row) else ():
+                if lacked := unstorable.difference(fields):
                     return min(lacked)
     return ""
 

@@ -2,6 +2,8 @@
 
 import json
 import re
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 from raftd.objects.format import instances
@@ -33,6 +35,32 @@ def without_defaults(data: bytes) -> bytes:
 def defaults_in(data: bytes) -> list[bytes]:
     """Return the JSON of the fields that are kept apart as defaults, without repetitions."""
     return [json.loads(part[1:])[TAG][1].encode() for part in set(_DEFAULTS_PART.findall(data))]
+
+
+def row_filter(name: str, containing: str = "") -> Callable[[bytes], bool]:
+    """Return a quick test for the rows that may have an instance of a class, and this text."""
+    # Instances among the defaults of another one are escaped, once for each level.
+    texts = '["class",[' + (json.dumps(name) if name.isascii() else ""), containing
+    start, more = (each.encode().replace(b"\\", b"") for each in texts)
+    return lambda row: start in (plain := row.replace(b"\\", b"")) and more in plain
+
+
+def fields_in(row: bytes, name: str) -> list[dict[str, Any]]:
+    """Return the stored fields of each instance of a class, with those kept apart as defaults."""
+    result: list[dict[str, Any]] = []
+
+    def note(found: dict[str, Any]) -> dict[str, Any]:
+        match found.get(TAG):
+            case ["class", [stored, dict(data), *rest]]:
+                defaults = scan(rest[0][TAG][1]) if rest else {}
+                if stored == name:
+                    result.append(defaults | data)
+        return found
+
+    scan = json.JSONDecoder(object_hook=note).decode
+    with suppress(ValueError, TypeError, LookupError):  # Nothing has checked an undeclared class.
+        scan(row.decode())
+    return result
 
 
 def complete(row: bytes) -> bytes:
