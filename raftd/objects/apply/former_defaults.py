@@ -18,7 +18,7 @@ from raftd.objects.apply.inspection import (
 )
 from raftd.objects.apply.recording import if_slow, stored_schemas
 from raftd.objects.format import classes, placeholders, schemas
-from raftd.objects.format.codec import decode, hashable, parse, parse_text, text_of
+from raftd.objects.format.codec import decode, hashable, parse_text, text_of
 from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.format.instances import Stored, tried
 from raftd.objects.format.keys import key_of
@@ -82,10 +82,11 @@ class FormerDefaults(Inspection):
             mine = own.parts.get(key)
             # Even a class without a hash enters keys, through hooks or ``hash=False``.
             uses_first = mine is None or part.is_retired or part.is_implied
-            texts = (part if uses_first else part._replace(first=None)).values()
+            used = (part if uses_first else part._replace(first=None)).values()
             # An unchanged program must start, even if it cannot read its own default.
-            for text in sorted({*texts} - {*(mine.values() if mine else ())}):
-                yield without_objects(_unusable, text, f"default of {name}.{key}")
+            for text in sorted({*part.values()} - {*(mine.values() if mine else ())}):
+                if text in used:
+                    yield without_objects(_unusable, text, f"default of {name}.{key}")
                 yield without_objects(self._undecodable, name, own, key, text)
 
     def _undecodable(self, name: str, own: Schema, key: str, default: str) -> str:
@@ -103,15 +104,14 @@ class FormerDefaults(Inspection):
         """Yield the uses that would stop this member; an unchanged program may have none."""
         part, mine = self._recorded[name].parts[key], own.parts.get(key)
         is_optional = mine and not (mine.is_required or part.is_retired)
-        if is_optional and default in (part.default, part.unvalidated):
-            # A built-in collection makes no instance.
-            has_methods = not all(is_built_in(type(each)) for each in self._state.objects.values())
-            if has_methods and _has_placeholder(default.encode()):
-                yield "methods get until all members have the new one"
-        if mine and part.is_added and default == part.first:
-            for where, row, _ in self._rows(name):
-                is_older = any(key not in one.data for one, _ in walk(parse(row), name, False))
-                if is_older and _has_placeholder(row):
+        # A built-in collection makes no instance, and only moves a placeholder.
+        has_methods = not all(is_built_in(type(each)) for each in self._state.objects.values())
+        is_given = is_optional and default in (part.default, part.unvalidated)
+        if is_given and has_methods and _has_placeholder(default.encode()):
+            yield "methods get until all members have the new one"
+        if mine and default == part.first and (part.is_added or has_methods):
+            for where, row in self._with_first(name, key):
+                if _has_placeholder(row):
                     yield f"older values in {where} have until you assign that field"
         is_subclass = any(each.type for each in self._recorded[inner].parts.values())
         if own.hashing and part.is_compared and is_subclass:
@@ -167,9 +167,13 @@ def _unusable(default: str, what: str) -> str:
 
 def _rejected_in(default: str) -> set[str]:
     """Return the declared classes whose own ``decode`` fails on a part of a default."""
+    found = tried(list, walk(json.loads(default), None, False)) or ()
+    hooked = [one for one, _ in found if isinstance(classes.BY_NAME.get(one.name), classes.Hooks)]
+    if not hooked:
+        return set()
     names = set()
-    for one, _ in tried(list, walk(json.loads(default), None, False)) or ():
-        if isinstance(classes.BY_NAME.get(one.name), classes.Hooks):
+    with if_slow(warn_of_hooks, " or ".join(sorted({one.name for one in hooked}))):
+        for one in hooked:
             value = tried(decoded, one)
             if type(value) is placeholders.Unknown and placeholders.find(value) is value:
                 names.add(one.name)

@@ -39,7 +39,7 @@ class Root(raftd.Replicated):
     @raftd.replicated
     def use(self): return list(self.queued)
 """
-_VALUES = ("Kind.B",)
+_VALUES = "Kind.B", "Mail('')"
 _FORMS = "{}", "dataclasses.field(default_factory=lambda: {})"
 # The steps, and whether the stored value then has the first default of the inner field.
 _HISTORIES = {
@@ -58,6 +58,9 @@ _HISTORIES = {
 
 def trials():
     for each in product(_HISTORIES, _VALUES, _FORMS):
+        # Hooks are not tried on values from before the schema, unless that has them too.
+        if each[:2] == ("outer inner make replace raise", "Mail('')"):
+            continue
         yield "After {}, a release cannot read {} in {}.".format(*each), run, each
 
 
