@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.objects.changes.cluster import Cluster
+from tests.objects.changes.cluster import Cluster, Refused
 from tests.objects.changes.older_defaults import release, roll, trials
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -30,3 +30,19 @@ def test_a_default_may_contain_its_own_class():
     cluster = Cluster(release("Kind.B" + field, ""))
     roll(cluster, later := release("None" + field, ""))
     roll(cluster, later.replace("STRICT = False", "STRICT = True"))
+
+
+@pytest.mark.parametrize("default", ["Mail('')", "(1, Mail(''))"])
+@pytest.mark.parametrize("is_recorded", [False, True])
+def test_decode_must_accept_the_present_default_of_an_added_field(default, is_recorded):
+    cluster = Cluster(release("", ""))
+    cluster.call(cluster.nodes[0], "make")
+    if is_recorded:
+        roll(cluster, release("", default))
+    with pytest.raises(Refused, match=r"Mail cannot read .* Outer\.part"):
+        roll(cluster, release("", default).replace("STRICT = False", "STRICT = True"))
+
+
+def test_an_unchanged_program_need_not_read_its_own_default():
+    source = release("", "Mail('')").replace("STRICT = False", "STRICT = True")
+    roll(Cluster(source), source)

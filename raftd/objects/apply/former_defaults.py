@@ -83,11 +83,15 @@ class FormerDefaults(Inspection):
             # Even a class without a hash enters keys, through hooks or ``hash=False``.
             uses_first = mine is None or part.is_retired or part.is_implied
             used = (part if uses_first else part._replace(first=None)).values()
+            former = {*part.values()} - {*(mine.values() if mine else ())}
             # An unchanged program must start, even if it cannot read its own default.
-            for text in sorted({*part.values()} - {*(mine.values() if mine else ())}):
-                if text in used:
+            for text in sorted({*part.values()} if part.is_added else former):
+                if text in former and text in used:
                     yield without_objects(_unusable, text, f"default of {name}.{key}")
                 yield without_objects(self._undecodable, name, own, key, text)
+        for key, part in own.parts.items():
+            if key not in schema.parts and part.default:
+                yield without_objects(_undecodable_new, f"{name}.{key}", part.default)
 
     def _undecodable(self, name: str, own: Schema, key: str, default: str) -> str:
         """Return who needs a former default that ``decode`` rejects; else empty."""
@@ -95,7 +99,7 @@ class FormerDefaults(Inspection):
             for inner in sorted(_rejected_in(default) & self._recorded.keys()):
                 if use := next(self._uses(name, own, key, default, inner), ""):
                     return (
-                        f"{inner} cannot read a former default of {name}.{key}, {default:.300},"
+                        f"{inner} cannot read a recorded default of {name}.{key}, {default:.300},"
                         f" which {use}; let its decode= and constructor accept that value"
                     )
         return ""
@@ -103,10 +107,10 @@ class FormerDefaults(Inspection):
     def _uses(self, name: str, own: Schema, key: str, default: str, inner: str) -> Iterator[str]:
         """Yield the uses that would stop this member; an unchanged program may have none."""
         part, mine = self._recorded[name].parts[key], own.parts.get(key)
-        is_optional = mine and not (mine.is_required or part.is_retired)
+        is_replaced = mine and not (mine.is_required or part.is_retired or default in mine.values())
         # A built-in collection makes no instance, and only moves a placeholder.
         has_methods = not all(is_built_in(type(each)) for each in self._state.objects.values())
-        is_given = is_optional and default in (part.default, part.unvalidated)
+        is_given = is_replaced and default in (part.default, part.unvalidated)
         if is_given and has_methods and _has_placeholder(default.encode()):
             yield "methods get until all members have the new one"
         if mine and default == part.first and (part.is_added or has_methods):
@@ -163,6 +167,16 @@ def _unusable(default: str, what: str) -> str:
                 f" what it needs, or {advice}"
             )
     return ""
+
+
+def _undecodable_new(field: str, default: str) -> str:
+    with localcontext(DECIMAL_CONTEXT):
+        inner = min(_rejected_in(default), default="")
+    return inner and (
+        f"{inner} cannot read the default of the new field {field}, {default:.300}, which older"
+        " values would get; set up all that its decode= needs before start(), let it accept that"
+        " value, or give the field another default"
+    )
 
 
 def _rejected_in(default: str) -> set[str]:
