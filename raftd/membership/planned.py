@@ -107,7 +107,9 @@ class PlannedChange:
     def _has_work(self) -> bool:
         prs = self._node.raft.prs
         unfinished = prs.auto_leave if prs.is_in_membership_change() else prs.awaiting_promotion
-        return self._node.is_leader and bool(unfinished or self.request)
+        # A deposed leader may hear of a later configuration first; its facts are then of that one.
+        leads = self._node.is_leader and not self._node.cluster.outside
+        return leads and bool(unfinished or self.request)
 
     def _note_changes(self) -> None:
         node, (term, config_index, plan) = self._node, self._seen

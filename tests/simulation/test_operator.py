@@ -8,6 +8,7 @@ from itertools import permutations, product
 
 import pytest
 
+from raft.eraftpb import ConfState
 from raftwire.errors import Code
 from raftwire.peer import HelloReply
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change, MemberStatusRequest
@@ -286,3 +287,16 @@ def test_a_member_that_was_heard_over_a_one_way_link_is_not_said_to_run_for_ever
     assert not run.wait(10_000.0, lambda: not is_said_to_run())
     run.freeze(3)
     assert run.wait(10_000.0, lambda: not is_said_to_run())
+
+
+@pytest.mark.parametrize("unsafe", [False, True])
+def test_a_leader_that_hears_of_later_members_takes_no_further_step(cluster, unsafe):
+    run = cluster()
+    leader = run.world.nodes[1]
+    ask(run.world, 1, 60.0, member_change=Change(kind=Change.REMOVE, id=3, unsafe=unsafe))
+    assert run.wait(5000.0, lambda: leader.engine.unapplied("BEGIN"))
+    with leader.planned.holding():
+        assert run.wait(5000.0, leader.raft.prs.is_in_membership_change)
+        leader.engine.left_out(ConfState(voters=[2, 9], config_index=100))
+    last = leader.raft.raft_log.last_index()
+    assert not run.wait(1000.0, lambda: leader.raft.raft_log.last_index() > last)
