@@ -126,7 +126,8 @@ class FalsePeer:
         while True:
             try:
                 sock, _ = self._listener.accept()
-                self._accepted.append(sock)
+                # A copy, so that the end of the test closes no socket that a thread is using.
+                self._accepted.append(sock.dup())
                 threading.Thread(
                     target=self._hear,
                     args=(self._protected(sock, ssl.PROTOCOL_TLS_SERVER),),
@@ -153,6 +154,8 @@ class FalsePeer:
                     self._replies.put(parsed.relay_reply)
         except OSError:
             return
+        finally:
+            sock.close()
 
 
 def _frames(sock: socket.socket):  # type: ignore[no-untyped-def]
