@@ -138,12 +138,18 @@ class FormerDefaults(Inspection):
                     yield without_objects(_unusable, text, f"initial value of {path}")
 
 
-def _unusable(default: str, what: str) -> str:
-    """Return why a hash or an ``encode`` fails on a former default; else empty."""
+def _hashed_and_hooked(default: str) -> tuple[list[Stored], list[Stored]]:
+    """Return the instances in the sets and keys of a default, and its instances with hooks."""
     # Nothing has checked the contents of an undeclared class, which any client can send.
     found = tried(list, walk(json.loads(default), None, False)) or ()
     hashed = [one for one, is_key in found if is_key]
     hooked = [one for one, _ in found if isinstance(classes.BY_NAME.get(one.name), classes.Hooks)]
+    return hashed, hooked
+
+
+def _unusable(default: str, what: str) -> str:
+    """Return why a hash or an ``encode`` fails on a former default; else empty."""
+    hashed, hooked = _hashed_and_hooked(default)
     # A program may import a class only at times.
     has_all = all(one.name in classes.BY_NAME for one in hashed)
     if (hashed or hooked) and (has_all or any(map(_lacks_part, hashed))):
@@ -181,8 +187,7 @@ def _undecodable_new(field: str, default: str) -> str:
 
 def _rejected_in(default: str) -> set[str]:
     """Return the declared classes whose own ``decode`` fails on a part of a default."""
-    found = tried(list, walk(json.loads(default), None, False)) or ()
-    hooked = [one for one, _ in found if isinstance(classes.BY_NAME.get(one.name), classes.Hooks)]
+    _, hooked = _hashed_and_hooked(default)
     if not hooked:
         return set()
     names = set()

@@ -185,6 +185,23 @@ def _roll(cluster, source, may_wait=False):
             raise Wrong(f"a member has stopped: {failures[0]}")
 
 
+def _start_first(cluster, source, advised, *words):
+    """Start a release on one member, and return the source that runs there.
+
+    A refusal must have the words, and ``advised`` must start instead; None allows no refusal.
+    """
+    first = cluster.nodes[0]
+    disk = first.checkpoint()
+    try:
+        first.start(Program(source), disk)
+    except Refused as error:
+        if advised is None or not all(word in str(error) for word in words):
+            raise Wrong(f"refused: {error}") from None
+        first.start(Program(advised), disk)
+        return advised
+    return source
+
+
 def run_new(*form):
     _roll(Cluster(_release("A", "", *form)), _release("A B", "B", *form))
 
@@ -221,18 +238,9 @@ def run_strict(fate, *form):
     lenient = "self.kind.name", "self.kind"
     cluster = Cluster(later.replace("Rule(Kind.A)", "Rule(None)").replace(*lenient))
     later = later.partition("    rules:")[0] if fate == "removed" else later
-    first = cluster.nodes[0]
-    disk = first.checkpoint()
-    try:
-        first.start(Program(later), disk)
-    except Refused as error:
-        if "__hash__" not in str(error) or "Policy.rules" not in str(error):
-            raise Wrong(f"refused: {error}") from None
-        first.start(Program(later.replace(*lenient)), disk)
+    _start_first(cluster, later, later.replace(*lenient), "__hash__", "Policy.rules")
     module = cluster.nodes[1].program.enter()
-    cluster.call(cluster.nodes[1], "unique.add", module.User(module.Policy()))
-    if cluster.running() != cluster.nodes:
-        raise Wrong(f"a member has stopped: {first.failure}")
+    _apply_on_all(cluster, "unique.add", module.User(module.Policy()))
 
 
 def run_former(order, fate, *form):
@@ -247,15 +255,9 @@ def run_former(order, fate, *form):
     cluster = Cluster(earlier[0])
     for source in earlier[1:]:
         _roll(cluster, source)
-    first = cluster.nodes[0]
-    disk = first.checkpoint()
-    try:
-        first.start(Program(last), disk)
-    except Refused as error:
-        if (fate != "removed" and "factory" in form[0]) or "__hash__" not in str(error):
-            raise Wrong(f"refused: {error}") from None
-        last = last.replace("self.kind.name", "self.kind")  # As the error advises.
-        first.start(Program(last), disk)
+    is_safe = fate != "removed" and "factory" in form[0]
+    advised = None if is_safe else last.replace("self.kind.name", "self.kind")
+    last, first = _start_first(cluster, last, advised, "__hash__"), cluster.nodes[0]
     _roll(cluster, last)
     _roll(cluster, last + "    ttl: int = 0")
     module = first.program.enter()
@@ -267,14 +269,7 @@ def run_former(order, fate, *form):
 
 def _upgrade_first(cluster, source):
     """Start a release on one member, with a lenient hash if the error advises that."""
-    first = cluster.nodes[0]
-    disk = first.checkpoint()
-    try:
-        first.start(Program(source), disk)
-    except Refused as error:
-        if "__hash__" not in str(error):
-            raise Wrong(f"refused: {error}") from None
-        first.start(Program(source.replace("self.kind.name", "self.kind")), disk)
+    _start_first(cluster, source, source.replace("self.kind.name", "self.kind"), "__hash__")
 
 
 def _apply_on_all(cluster, *call):
@@ -289,15 +284,8 @@ def run_encode(fate, default, strict):
     lenient = strict, "self.kind"
     cluster = Cluster(later.replace("Rule(Kind.A)", "Rule(None)").replace(*lenient))
     later = later.partition("    rules:")[0] if fate == "removed" else later
-    first = cluster.nodes[0]
-    disk = first.checkpoint()
-    try:
-        first.start(Program(later), disk)
-    except Refused as error:
-        if "next version" not in str(error) or "Policy.rules" not in str(error):
-            raise Wrong(f"refused: {error}") from None
-        hooks = f"\nraftd.storable(Rule, version=2, encode=lambda self: {strict}, decode=Rule)"
-        first.start(Program(later.replace(*lenient) + hooks), disk)
+    hooks = f"\nraftd.storable(Rule, version=2, encode=lambda self: {strict}, decode=Rule)"
+    _start_first(cluster, later, later.replace(*lenient) + hooks, "next version", "Policy.rules")
     module = cluster.nodes[1].program.enter()
     policy = module.Policy() if fate == "removed" else module.Policy(rules=1)
     _apply_on_all(cluster, "unique.add", module.User(policy))
@@ -308,15 +296,9 @@ def run_decode(base, header):
     cluster = Cluster("FIRST, STRICT = True, False" + source)
     _roll(cluster, lenient := "FIRST = STRICT = False" + source)
     _apply_on_all(cluster, "add", cluster.nodes[1].program.enter().Item(1))
-    first = cluster.nodes[0]
-    disk = first.checkpoint()
-    try:
-        first.start(Program("FIRST, STRICT = False, True" + source), disk)
-    except Refused as error:
-        # The key of a named tuple has all its first fields, so it needs no default.
-        if "Item.code" not in str(error) or "NamedTuple" in header:
-            raise Wrong(f"refused: {error}") from None
-        first.start(Program(lenient), disk)
+    # The key of a named tuple has all its first fields, so it needs no default.
+    advised = None if "NamedTuple" in header else lenient
+    _start_first(cluster, "FIRST, STRICT = False, True" + source, advised, "Item.code")
     _apply_on_all(cluster, "add", cluster.nodes[1].program.enter().Item(2))
 
 
@@ -329,14 +311,8 @@ def run_use(use, rejected, header):
     _apply_on_all(cluster, "run")
     for release in between:
         _roll(cluster, release)
-    node = cluster.nodes[0]
-    disk = node.checkpoint()
-    try:
-        node.start(Program(last.replace("STRICT = False", "STRICT = True")), disk)
-    except Refused as error:
-        if "Item.code" not in str(error) or ("key" in use and "Code" not in rejected):
-            raise Wrong(f"refused: {error}") from None
-        node.start(Program(last), disk)
+    advised = None if "key" in use and "Code" not in rejected else last
+    _start_first(cluster, last.replace("STRICT = False", "STRICT = True"), advised, "Item.code")
     _apply_on_all(cluster, "run")
 
 
