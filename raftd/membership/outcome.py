@@ -186,7 +186,7 @@ class Outcomes:
         node, prs = self._node, self._node.raft.prs
         await self._until(
             lambda: (
-                node.cluster.status is MemberStatus.REMOVED
+                node.cluster.outside
                 or (
                     prs.config_index > reply.before.index
                     and not prs.is_in_membership_change()
@@ -197,6 +197,8 @@ class Outcomes:
             view,
         )
         now = node.cluster.configuration()
+        if node.cluster.status is MemberStatus.LEFT_OUT:
+            raise superseded(now)  # It has missed a Rollback, and is sent no more entries.
         expected = {*reply.after.voters}, {*reply.after.learners}
         if ({*now.voters}, {*now.learners}) != expected:
             self._require_removed_by(reply, now)
@@ -218,14 +220,7 @@ class Outcomes:
             members = {*now.voters_outgoing}, {*now.learners_outgoing}
         stays = node.id in (*after.voters, *after.learners, *after.learners_next)
         if stays or members != ({*after.voters}, {*after.learners}):
-            raise AdminError(
-                Code.NOT_MEMBER,
-                f"node {node.id} was removed, perhaps by another request, and cannot tell whether "
-                "this change will be completed",
-                hint="ask a member: raftctl member status",
-                outcome=Outcome.UNKNOWN,
-                retryable=False,
-            )
+            raise removed_meanwhile(node.id)
 
     async def _until(
         self, holds: Callable[[], bool], deadline: float, view: _LastView | None = None
@@ -319,6 +314,18 @@ def _looks_aborted(reply: MemberChangeReply, now: ConfState) -> bool:
         *learners,
         *reply.after.voters,
     }
+
+
+def removed_meanwhile(node_id: int) -> AdminError:
+    """Return the error for a request whose node was removed before it saw the outcome."""
+    return AdminError(
+        Code.NOT_MEMBER,
+        f"node {node_id} was removed, perhaps by another request, and cannot tell whether "
+        "this change will be completed",
+        hint="ask a member: raftctl member status",
+        outcome=Outcome.UNKNOWN,
+        retryable=False,
+    )
 
 
 def superseded(now: ConfState, *, may_be_done: bool = True) -> AdminError:

@@ -56,7 +56,8 @@ async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float
     give_up = min(deadline, loop.time() + _CAMPAIGN_ELECTIONS * node.election_timeout)
 
     def decided() -> bool:
-        return bool(node.cluster.leader) or not raft.prs.is_in_membership_change()
+        has_ended = node.cluster.outside or not raft.prs.is_in_membership_change()
+        return bool(node.cluster.leader) or has_ended
 
     while not decided():
         # With a Rollback in its log, a node campaigns among the old voters by itself.

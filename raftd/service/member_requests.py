@@ -29,10 +29,12 @@ class RelayedCaller(Caller):
     def __init__(self, service: Service, user: User, account: Account, via: int) -> None:
         super().__init__(service.answers, user, account, via)
         self._member = service.member
+        self.calls_to_campaign = False  # If so, the member does not take this node for the leader.
 
     def request_failed(self, request_id: int, error: AdminError) -> None:
-        """Send an error. For the client of a sound member, an outvoted leader is one that goes."""
-        if error.code == Code.OUTVOTED:
+        """Send an error. To a sound member, an outvoted or removed leader is one that goes."""
+        has_left = error.code == Code.NOT_MEMBER and self._member.consensus.cluster.outside
+        if error.code == Code.OUTVOTED or (has_left and not self.calls_to_campaign):
             error = under_code(Code.NOT_LEADER, error)
         super().request_failed(request_id, error)
 
@@ -78,6 +80,7 @@ class MemberRequests:
         # Never relayed again: two nodes could each take the other for the leader.
         request.no_forward = True
         request.id = relay.id
+        client.calls_to_campaign = request.member_change.campaign
         if is_member:
             service.serve(client, request)
             return True

@@ -159,3 +159,16 @@ def test_an_abort_is_not_refused_because_an_old_voter_missed_the_asked_member(cl
         run.kill(node_id)
     assert run.wait(20_000.0, lambda: not any(run.world.nodes[k].raft.leader_id for k in (3, 4)))
     assert change(run, 4, kind=Change.ABORT).error.code == Code.NO_QUORUM
+
+
+def test_an_abort_is_not_refused_by_a_lagging_voter_that_still_names_a_dead_leader(cluster):
+    run = cluster()
+    run.world.nodes[3].engine.held = True  # As with a much longer election timeout.
+    run.sever(apart([3], [1, 2]))
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 4])
+    for node_id in 1, 2:
+        run.kill(node_id)
+    assert run.wait(20_000.0, lambda: not run.world.nodes[4].raft.leader_id)
+    assert run.world.nodes[3].raft.leader_id == 1
+    assert change(run, 4, kind=Change.ABORT).error.code == Code.NO_QUORUM

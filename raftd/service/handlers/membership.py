@@ -12,6 +12,7 @@ from raftd.consensus.facts import MemberStatus
 from raftd.consensus.health import outvoted_reason
 from raftd.consensus.pending import FutureClient
 from raftd.membership.change import error_of
+from raftd.membership.outcome import removed_meanwhile
 from raftd.membership.rollback import campaign_order
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import HandlerGroup
@@ -30,6 +31,8 @@ _LEADER_GONE: Final = (
     Code.SHUTTING_DOWN,
 )
 """Errors after which the request is repeated at the next leader."""
+
+_LEADERLESS: Final = (Code.NO_LEADER, Code.NO_QUORUM, Code.CAMPAIGN_LOST)
 
 _BY_VIEW: Final = (Code.NOT_JOINT, Code.UNKNOWN_MEMBER, Code.MEMBER_EXISTS, Code.PRECONDITION)
 """Refusals that state a fact about the configuration, which a deposed leader may not know."""
@@ -123,6 +126,12 @@ class MembershipService(HandlerGroup):
                         # The first attempt may have succeeded, before a later change.
                         other_end.outcome = Outcome.UNKNOWN
                         raise
+                lacks_leader = error.code in (*_LEADER_GONE, *_LEADERLESS)
+                if lacks_leader and self._view.outside and not caller.via:
+                    # No later leader takes this node's requests.
+                    if lost or error.outcome is Outcome.UNKNOWN:
+                        raise removed_meanwhile(node.id) from error
+                    raise self._view.not_member_error() from error
                 final = error.code not in _LEADER_GONE or not error.retryable
                 if final or request.no_forward or left <= 0:
                     if lost:
@@ -174,8 +183,7 @@ class MembershipService(HandlerGroup):
                 return await self._member.membership.abort.by_force(change, end)
             return await self._record(caller, request, end)
         except AdminError as error:
-            stuck = error.code in (Code.NO_LEADER, Code.NO_QUORUM, Code.CAMPAIGN_LOST)
-            if request.no_forward or not stuck:
+            if request.no_forward or error.code not in _LEADERLESS or self._view.outside:
                 raise
             return await self._abort_without_leader(caller, change, end, error)
 
@@ -218,8 +226,8 @@ class MembershipService(HandlerGroup):
                     reply = await self._member.membership.abort.by_force(change, end)
                 else:
                     response = await self._service.ask(caller, peer_id, request, left)
-                    if response.error.code == Code.NOT_MEMBER and not response.leader:
-                        continue  # It may have missed the addition of this node.
+                    if response.error.code == Code.NOT_MEMBER:
+                        continue  # It has left, or may have missed the addition of this node.
                     if response.HasField("error"):
                         raise error_from_message(response.error)
                     reply = response.member_change

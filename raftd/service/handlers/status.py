@@ -112,11 +112,16 @@ class StatusService(HandlerGroup):
         return replies.member_list_reply(self._member)
 
     async def _member_status(self, caller: Caller, request: Request) -> Message:
+        if caller.via and self._view.outside:
+            # The advice to stop "this node" would be shown at the member that has relayed it.
+            raise self._view.not_member_error()
         leader_id = self._node.cluster.leader
         if leader_id and not self._node.is_leader and not request.no_forward:
             # The leader knows more; without one this node's view is still an answer.
             try:
-                return await self._service.relay(caller, request, leader_id)
+                response = await self._service.relay(caller, request, leader_id)
+                if response.error.code != Code.NOT_LEADER:
+                    return response
             except AdminError as error:
                 self._node.log.debug("member status answered locally", reason=str(error))
         return replies.member_status_reply(self._member)
