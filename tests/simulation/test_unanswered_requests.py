@@ -31,7 +31,8 @@ def test_a_refusal_by_the_core_does_not_deny_an_earlier_attempt(cluster):
     run.wait(2.0)  # It is on its way to the leader.
     run.kill(1)
     assert run.wait(30_000.0, answer.has_come)
-    assert (answer.error.code, answer.error.outcome) == (Code.CONF_PENDING, Outcome.UNKNOWN)
+    assert (answer.error.code, answer.error.outcome) == (Code.NO_QUORUM, Outcome.UNKNOWN)
+    assert "being finalized" in answer.error.message
 
 
 @pytest.mark.parametrize("asked", [1, 2])
@@ -172,3 +173,23 @@ def test_an_abort_is_not_refused_by_a_lagging_voter_that_still_names_a_dead_lead
     assert run.wait(20_000.0, lambda: not run.world.nodes[4].raft.leader_id)
     assert run.world.nodes[3].raft.leader_id == 1
     assert change(run, 4, kind=Change.ABORT).error.code == Code.NO_QUORUM
+
+
+@pytest.mark.parametrize("no_forward", [False, True])
+def test_a_campaign_is_left_to_the_old_voters_that_lack_the_finalize(cluster, no_forward):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, voters=[1, 4], addrs={4: "host4"})
+    first = run.world.nodes[1].raft
+    assert run.wait(5000.0, run.world.nodes[4].raft.prs.is_in_membership_change)
+    run.kill(4)
+    run.sever(apart([1], [2, 3]))
+    first.propose_finalize()
+    assert run.wait(20_000.0, lambda: not any(run.world.nodes[k].raft.leader_id for k in (1, 2, 3)))
+    heal(run)
+    abort = Change(kind=Change.ABORT, campaign=True)
+    answer = run.request(1, 30.0, no_forward=no_forward, member_change=abort)
+    if no_forward:
+        assert answer.error.code == Code.CONF_PENDING
+    else:
+        assert answer.error is None
+        assert answer.response.member_change.after.voters == [1, 2, 3]

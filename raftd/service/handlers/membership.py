@@ -6,7 +6,7 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from raft import ConfChangeError, Error
+from raft import ConfChangeError, ConfChangeReason, Error
 from raftd.consensus.cluster_view import OUTSIDE
 from raftd.consensus.facts import MemberStatus
 from raftd.consensus.health import outvoted_reason
@@ -180,7 +180,12 @@ class MembershipService(HandlerGroup):
         decides = node.id in old or caller.via
         try:
             if change.campaign and decides and not node.is_leader and not node.cluster.leader:
-                return await self._member.membership.abort.by_force(change, end)
+                try:
+                    return await self._member.membership.abort.by_force(change, end)
+                except ConfChangeError as error:
+                    # That entry may never be committed, or may end only a step of the change.
+                    if request.no_forward or error.reason is not ConfChangeReason.FINALIZE_IN_LOG:
+                        raise
             return await self._record(caller, request, end)
         except AdminError as error:
             if request.no_forward or error.code not in _LEADERLESS or self._view.outside:
