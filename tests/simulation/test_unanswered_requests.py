@@ -23,6 +23,23 @@ def test_an_abort_whose_answer_was_lost_is_not_denied_by_a_node_that_cannot_camp
 
 
 def test_a_refusal_by_the_core_does_not_deny_an_earlier_attempt(cluster):
+    run = cluster()
+    done(run, 2, kind=Change.BEGIN, voters=[2, 3])
+    second = run.world.nodes[2]
+    run.cut.add((2, 1))
+    answer = ask(run.world, 2, 30.0, member_change=Change(kind=Change.ABORT))
+    run.world.perform(1, lambda node: node.engine.transfer_leader(2))
+    assert run.wait(1000.0, lambda: second.engine.is_leader and second.raft.committed_in_own_term())
+    run.cut.add((3, 2))  # The second attempt must find the Finalize uncommitted.
+    second.raft.propose_finalize()
+    run.kill(1)
+    assert run.wait(1000.0, lambda: second.service.member.membership.abort.count)
+    run.cut.discard((3, 2))
+    assert run.wait(30_000.0, answer.has_come)
+    assert (answer.error.code, answer.error.outcome) == (Code.CONF_PENDING, Outcome.UNKNOWN)
+
+
+def test_a_refused_campaign_does_not_deny_an_earlier_attempt(cluster):
     run = cluster(delay_ms=10.0)
     done(run, 1, kind=Change.BEGIN, voters=[1, 2])
     ask(run.world, 1, 30.0, member_change=Change(kind=Change.FINALIZE))
