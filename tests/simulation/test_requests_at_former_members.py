@@ -3,6 +3,7 @@
 import pytest
 
 from raft.eraftpb import ConfState
+from raftd.service.handlers.status import leader_progress
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
@@ -77,3 +78,37 @@ def test_a_finalize_ends_at_a_newcomer_that_missed_the_abort(cluster):
         done(run, 1, kind=Change.ABORT)
     assert run.wait(30_000.0, answer.has_come)
     assert answer.error.code == Code.CANCELLED
+
+
+@pytest.mark.parametrize("body", ["leases", "progress", "verify"])
+def test_a_request_that_is_relayed_to_a_removed_leader_may_be_retried(cluster, body):
+    run = cluster()
+    _tell_of_removal(run, 1)
+    error = run.request(2, 5.0, **{body: {}}).error
+    assert (error.code, error.retryable) == (Code.NOT_LEADER, True)
+
+
+def test_the_live_page_does_not_take_a_refusal_for_the_progress(cluster):
+    run = cluster()
+    _tell_of_removal(run, 1)
+    replies = []
+
+    async def fetch(member):
+        replies.append(await leader_progress(member, 1.0))
+
+    run.world.perform(2, lambda node: node.run_task(fetch(node.service.member)))
+    assert run.wait(2000.0, lambda: replies)
+    assert [row.id for row in replies[0].rows] == [2]
+
+
+@pytest.mark.parametrize(("target", "code"), [(4, Code.NOT_PROMOTABLE), (5, Code.UNKNOWN_MEMBER)])
+def test_a_removed_leader_does_not_refuse_a_transfer_by_its_old_members(cluster, target, code):
+    run = cluster()
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+
+    def codes():
+        return [run.request(k, 5.0, transfer_leader={"id": target}).error.code for k in (1, 2)]
+
+    assert codes() == [code, code]
+    _tell_of_removal(run, 1)
+    assert codes() == [Code.NOT_MEMBER, Code.NOT_LEADER]

@@ -321,7 +321,12 @@ class MembershipService(HandlerGroup):
         if target == node.id:
             await self._confirm_leadership(seconds_of(request))
         else:
-            target = self._transfer_target(target)
+            try:
+                target = self._transfer_target(target)
+            except AdminError as error:
+                if not error.retryable:  # A successor may have added or promoted the target.
+                    await self._confirm_leadership(seconds_of(request))
+                raise
             node.transfer_leader(target)
             patience = min(seconds_of(request), 2 * node.election_timeout)
             # Without a transferee the core has given up.

@@ -11,7 +11,7 @@ from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.handlers import replies
 from raftd.service.service import HandlerGroup
 from raftd.version import __version__
-from raftwire.admin import PROTOCOL_MAX, PROTOCOL_MIN, Request
+from raftwire.admin import PROTOCOL_MAX, PROTOCOL_MIN, Request, error_from_message
 from raftwire.errors import AdminError, Code, in_lines
 from raftwire.proto import admin_pb2 as pb
 
@@ -43,7 +43,10 @@ async def leader_progress(member: Member, seconds: float) -> pb.ProgressReply:
     if leader and not member.consensus.is_leader:
         query = Request(id=1, deadline_ms=int(seconds * 1000), progress=pb.ProgressRequest())
         try:
-            return (await member.relays.read(leader, query, seconds)).progress
+            response = await member.relays.read(leader, query, seconds)
+            if response.HasField("error"):
+                raise error_from_message(response.error)
+            return response.progress
         except AdminError as error:
             member.consensus.log.debug("no progress from the leader", reason=str(error))
     return replies.progress_reply(member)
