@@ -24,7 +24,7 @@ from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, placeholders, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, encode, parse, parse_text, text_of
-from raftd.objects.format.encoded import complete, defaults_in
+from raftd.objects.format.encoded import complete, defaults_in, fields_in
 from raftd.objects.format.features import (
     SCHEMAS_VERSION,
     applying,
@@ -166,10 +166,11 @@ class _Admission(Inspection):
         """Look for a former value at which a method would stop this member."""
         part = schema.parts[key]
         places = dict.fromkeys((part.default, part.unvalidated), "its recorded default")
-        for where, (_, data, _), _ in self._instances(name):
-            text = json.dumps(data[key]) if key in data else part.first
-            if schemas.has_class(text):
-                places.setdefault(text, f"a value in {where}")
+        for where, row, _ in self._rows(name):
+            for fields in fields_in(row, name):
+                text = json.dumps(fields[key]) if key in fields else part.first
+                if schemas.has_class(text):
+                    places.setdefault(text, f"a value in {where}")
         for text, where in places.items():
             if text and (found := placeholders.find(tried(parse_text, text))) is not None:
                 field = classes.BY_NAME[name].own_name(key)
@@ -356,19 +357,12 @@ class _Admission(Inspection):
 
     def _find(self, name: str, has_it: Callable[[Stored], bool]) -> str:
         """Return an attribute or a default with such an instance of a class."""
-
-        def is_in(text: str | None) -> bool:
-            return any(map(has_it, instances_in(name, text)))
-
         if where := next((at for at, one, _ in self._instances(name) if has_it(one)), ""):
             return where
         for owner, record in self._recorded.items():
             for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
-                if not part.is_retired and (
-                    is_in(part.default)
-                    or is_in(part.unvalidated)
-                    or (is_in(part.first) and any(self._with_first(owner, field)))
-                ):
+                found = instances_in(name, part.default, part.unvalidated)
+                if not part.is_retired and any(map(has_it, found)):
                     return f"the default of {owner}.{field}"
         return ""
 
@@ -397,10 +391,16 @@ class _Admission(Inspection):
         schema = self._recorded.get(form.name)
         if schema and (newest := schema.parts.get(form.names[-1])) and not newest.is_retired:
             return
-        found, features = self._instances(form.name), features_at(SCHEMAS_VERSION)
+        # A row without an instance counts too, since searching it takes time.
+        found = (
+            (at, one)
+            for at, row, _ in self._rows(form.name)
+            for one in [each for each, _ in walk(parse(row), form.name, False)] or (None,)
+        )
+        features = features_at(SCHEMAS_VERSION)
         while step := list(islice(found, _STEP_VALUES)):
             with using(features), using_schemas(self._recorded), localcontext(DECIMAL_CONTEXT):
-                trials = (without_objects(_store_again, form, one, at) for at, one, _ in step)
+                trials = (without_objects(_store_again, form, one, at) for at, one in step if one)
                 why = next(filter(None, trials), "")
             yield why
 

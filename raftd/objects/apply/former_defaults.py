@@ -19,6 +19,7 @@ from raftd.objects.apply.inspection import (
 from raftd.objects.apply.recording import if_slow, stored_schemas
 from raftd.objects.format import classes, placeholders, schemas
 from raftd.objects.format.codec import decode, hashable, parse_text, text_of
+from raftd.objects.format.encoded import fields_in
 from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.format.instances import Stored, tried
 from raftd.objects.format.keys import key_of
@@ -114,8 +115,10 @@ class FormerDefaults(Inspection):
         if is_given and has_methods and _has_placeholder(default.encode()):
             yield "methods get until all members have the new one"
         if mine and default == part.first and (part.is_added or has_methods):
-            for where, row in self._with_first(name, key):
-                if _has_placeholder(row):
+            first = json.loads(default)
+            for where, row, _ in self._rows(name):
+                has_first = any(each.get(key, first) == first for each in fields_in(row, name))
+                if has_first and _has_placeholder(row):
                     yield f"older values in {where} have until you assign that field"
         is_subclass = any(each.type for each in self._recorded[inner].parts.values())
         if own.hashing and part.is_compared and is_subclass:

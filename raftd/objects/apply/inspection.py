@@ -3,12 +3,13 @@
 import json
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from functools import cached_property
 from typing import Any
 
 from raftd.objects.format import classes, log, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, parse, parse_text
-from raftd.objects.format.encoded import fields_in, row_filter
+from raftd.objects.format.encoded import row_filler, row_filter
 from raftd.objects.format.features import (
     ProbeRefused,
     probing_defaults,
@@ -46,23 +47,20 @@ class Inspection:
         for where, text, is_key in self._rows(name, containing):
             yield from ((where, *each) for each in walk(parse(text), name, is_key))
 
-    def _with_first(self, name: str, key: str) -> Iterator[tuple[str, bytes]]:
-        """Yield the values in which a field has its first default, even through that of another."""
-        fields = [(name, key)]
-        for owner, field in fields:
-            has_it = _test_for_first(owner, field, self._recorded[owner])
-            yield from ((where, row) for where, row, _ in self._rows(owner) if has_it(row))
-            fields.extend(
-                (outer, each)
-                for outer, schema in self._recorded.items()
-                for each, part in schema.parts.items()
-                if schemas.has_class(part.first) and not part.is_retired
-                if (outer, each) not in fields and has_it(str(part.first).encode())
-            )
-
     def _rows(self, name: str, containing: str = "") -> Iterator[tuple[str, bytes, bool]]:
-        """Yield the values that may have such instances, and whether each is an item of a set."""
-        may_have = row_filter(name, containing)
+        """Yield the values that may have such instances, and whether each is an item of a set.
+
+        A field that an older row lacks is filled in if its first default may have one.
+        """
+        tests, firsts = [row_filter(name, containing)], dict[str, dict[str, str]]()
+        for may_have in tests:
+            for owner, key, first in self._first_defaults:
+                if may_have(first.encode()):
+                    if owner not in firsts:
+                        tests.append(row_filter(owner))
+                    firsts.setdefault(owner, {})[key] = first
+        may_have = (lambda row: any(test(row) for test in tests)) if firsts else tests[0]
+        fill = row_filler(firsts)
         sets = sets_in(self._tables, self._state.objects[""]._raftd_marker)
         for path, table in self._tables.items():
             marker = row_at(self._tables, path)
@@ -71,12 +69,18 @@ class Inspection:
                     text = row[STAMP.size :] if marker == DICT else row
                     is_item = marker is not None and not marker.startswith(b"@object")
                     where = path if is_item else join(path, key)
-                    yield where, text, path in sets
+                    yield where, fill(text) if firsts else text, path in sets
 
-
-def _test_for_first(name: str, key: str, schema: Schema) -> Callable[[bytes], bool]:
-    first = json.loads(schema.parts[key].first or "null")
-    return lambda row: any(each.get(key, first) == first for each in fields_in(row, name))
+    @cached_property
+    def _first_defaults(self) -> list[tuple[str, str, str]]:
+        """Those with instances, after their class and field; no method gets a retired one."""
+        return [
+            (name, key, str(part.first))
+            for name, schema in self._recorded.items()
+            if schema.family in schemas.RECORDS
+            for key, part in schema.parts.items()
+            if schemas.has_class(part.first) and not part.is_retired
+        ]
 
 
 def walk(data: Any, name: str | None, is_key: bool) -> Iterator[tuple[Stored, bool]]:

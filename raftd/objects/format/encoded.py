@@ -63,6 +63,29 @@ def fields_in(row: bytes, name: str) -> list[dict[str, Any]]:
     return result
 
 
+def row_filler(values: dict[str, dict[str, str]]) -> Callable[[bytes], bytes]:
+    """Return a function that adds missing fields to a row, given as JSON by class and name."""
+
+    def fill(found: dict[str, Any]) -> dict[str, Any]:
+        match found.get(TAG):
+            case ["class", [name, dict(data), *rest]]:
+                defaults = read(rest[0][TAG][1]) if rest else {}
+                if rest:
+                    rest[0][TAG][1] = dump(defaults, utf8=True).decode()
+                for key, text in values.get(name, {}).items():
+                    if key not in data and key not in defaults:
+                        data[key] = read(text)
+        return found
+
+    def filled(row: bytes) -> bytes:
+        with suppress(ValueError, TypeError, LookupError):  # As in `fields_in`.
+            return dump(read(row.decode()), utf8=True)
+        return row
+
+    read = json.JSONDecoder(object_hook=fill).decode
+    return filled
+
+
 def complete(row: bytes) -> bytes:
     """Return stored JSON with all recorded fields, for a reader that has no schemas."""
     if CLASS_BYTES not in row:

@@ -55,8 +55,72 @@ _HISTORIES = {
     "outer make inner replace raise": False,
 }
 
+_CHANGING = """
+import dataclasses, enum, uuid, pydantic, raftd
+
+def frozen(kind): return raftd.storable(dataclasses.dataclass(frozen=True)(kind))
+{}
+@frozen
+class Middle:
+    part: object = make() if RELEASE < 3 else None
+
+@frozen
+class Outer:
+    if RELEASE > 1: part: object = {} if RELEASE < 3 else None
+
+class Root(raftd.Replicated):
+    def __init__(self): self.queued = raftd.ReplicatedQueue()
+    @raftd.replicated
+    def make(self): self.queued.put({{Outer()}})
+    @raftd.replicated
+    def use(self): return list(self.queued)
+"""
+# Release 6 has a change that is refused for a stored value; by the words of that refusal.
+_CHANGES = {
+    "is gone": """
+Kind = raftd.storable(enum.Enum("Kind", "A") if RELEASE < 6 else enum.Enum("Sort", "A B"))
+def make(): return Kind.A
+""",
+    "would move": """
+class Key:
+    def __init__(self, id=None): self.id = id or uuid.uuid4().hex
+raftd.storable(Key, encode=lambda key: None, decode=Key)
+if RELEASE == 6: raftd.storable(Key, version=2, encode=lambda key: key.id, decode=Key)
+make = Key
+""",
+    "an earlier release had": """
+if RELEASE < 5: Kind = raftd.storable(enum.Enum("Kind", "A B"))
+@frozen
+class Inner:
+    id: int = 0
+    if RELEASE not in (4, 5): kind: object = Kind.B if RELEASE < 3 else None
+make = Inner
+""",
+    "cannot be read": """
+@frozen
+class Inner:
+    if RELEASE == 6: tags: list = dataclasses.field(default_factory=list)
+make = Inner
+""",
+    "would hide the extra": """
+@raftd.storable
+class Inner(pydantic.BaseModel, extra="allow", frozen=True):
+    if RELEASE == 6: size: int = 0
+def make(): return Inner(size=5)
+""",
+    "is already an attribute": """
+@frozen
+class Inner:
+    if RELEASE == 6: size: int = 0
+    def __post_init__(self): vars(self)["size"] = 0
+make = Inner
+""",
+}
+
 
 def trials():
+    for each in product(_CHANGES, ("make()", "(1, make())", "Middle()"), (1, 3)):
+        yield "'{}' for the default {}, and a value of release {}.".format(*each), run_change, each
     for each in product(_HISTORIES, _VALUES, _FORMS):
         # Hooks are not tried on values from before the schema, unless that has them too.
         if each[:2] == ("outer inner make replace raise", "Mail('')"):
@@ -98,3 +162,20 @@ def run(history, value, form):
         if _HISTORIES[history]:
             raise Wrong("the release is not refused")
         cluster.call(node, "use")
+
+
+def run_change(words, default, made_in):
+    source = _CHANGING.format(_CHANGES[words], default)
+    cluster = Cluster("RELEASE = 1" + source)
+    for number in range(1, 6):
+        if number == made_in:
+            cluster.call(cluster.nodes[0], "make")
+        try:
+            roll(cluster, f"RELEASE = {number + 1}{source}")
+        except Refused as error:
+            if (number, made_in) != (5, 1) or words not in str(error):
+                raise Wrong(f"refused: {error}") from None
+            return
+    if made_in == 1:
+        raise Wrong("the release is not refused")
+    cluster.call(cluster.nodes[0], "use")
