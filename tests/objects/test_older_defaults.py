@@ -46,3 +46,14 @@ def test_decode_must_accept_the_present_default_of_an_added_field(default, is_re
 def test_an_unchanged_program_need_not_read_its_own_default():
     source = release("", "Mail('')").replace("STRICT = False", "STRICT = True")
     roll(Cluster(source), source)
+
+
+@pytest.mark.parametrize("default", ["Kind.B", "Mail('')"])
+def test_a_field_from_before_the_schema_must_be_readable_to_return(default):
+    cluster, strict = Cluster(release("", default), 3), ("STRICT = False", "STRICT = True")
+    cluster.call(cluster.nodes[0], "make")
+    with_id = "class Outer:", "class Outer:\n    id: int = 0"
+    roll(cluster, release("", "").replace(*strict).replace(*with_id))
+    cluster.raise_version(4)
+    with pytest.raises(Refused, match=r"an earlier release had the field Outer\.part"):
+        roll(cluster, release("", "None").replace(*strict).replace(*with_id))

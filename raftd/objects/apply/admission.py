@@ -158,15 +158,15 @@ class _Admission(Inspection):
         elif is_whole:
             yield from (self._missing_part(name, schema, key) for key in gone)
         elif has_fields:
-            for key in retired:
+            for key in retired + new:  # A new one may have been removed before the first schema.
                 if key in own.parts:
                     yield without_objects(self._unreadable_field, name, schema, key)
 
     def _unreadable_field(self, name: str, schema: Schema, key: str) -> str:
         """Look for a former value at which a method would stop this member."""
-        part = schema.parts[key]
+        part = schema.parts.get(key, schemas.Part())
         places = dict.fromkeys((part.default, part.unvalidated), "its recorded default")
-        for where, row, _ in self._rows(name):
+        for where, row, _ in self._rows(name, "" if key in schema.parts else f'"{key}":'):
             for fields in fields_in(row, name):
                 text = json.dumps(fields[key]) if key in fields else part.first
                 if schemas.has_class(text):
