@@ -57,3 +57,12 @@ def test_a_field_from_before_the_schema_must_be_readable_to_return(default):
     cluster.raise_version(4)
     with pytest.raises(Refused, match=r"an earlier release had the field Outer\.part"):
         roll(cluster, release("", "None").replace(*strict).replace(*with_id))
+
+
+def test_a_reversed_relation_must_not_contain_itself():
+    cluster = Cluster(release("", "Inner()"))
+    cluster.call(cluster.nodes[0], "make")
+    roll(cluster, release("", "None"))
+    roll(cluster, release("", ""))
+    with pytest.raises(Refused, match=r"new field Inner\.part .* without end"):
+        roll(cluster, release("dataclasses.field(default_factory=lambda: Outer())", ""))

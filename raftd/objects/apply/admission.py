@@ -100,6 +100,7 @@ class _Admission(Inspection):
         declared = classes.BY_NAME.copy()  # First, since another thread may be declaring more.
         own = own_schemas(self._state, self._recorded)
         defaults = FormerDefaults(self._state, self._recorded, self._tables, self._reader)
+        yield defaults.cycle(own)  # First, since the other checks decode values.
         for name, schema in self._recorded.items():
             if name not in own and name in declared:
                 yield (

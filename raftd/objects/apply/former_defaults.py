@@ -1,9 +1,11 @@
 """Checks that this member's code can still use the defaults that the log has recorded."""
 
 import json
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
 from decimal import localcontext
-from itertools import groupby, islice
+from graphlib import CycleError, TopologicalSorter
+from itertools import groupby, islice, product
 from operator import itemgetter
 from typing import Final
 
@@ -32,6 +34,9 @@ from raftd.objects.state.shapes import SHAPES
 _KEYS: Final = 100
 """Items of each set whose keys are tried; a correct program may repeat that at every start."""
 
+_Field = tuple[str, str]
+"""The stored names of a class and of its field."""
+
 
 class FormerDefaults(Inspection):
     """Each check yields obstacles to a start, or empty texts."""
@@ -42,6 +47,28 @@ class FormerDefaults(Inspection):
             if self._recorded[name].family in schemas.RECORDS:
                 yield from self._unusable_defaults(name, self._recorded[name], own[name])
         yield from self._unusable_shapes()
+
+    def cycle(self, own: dict[str, Schema]) -> str:
+        """Look for a new or removed field whose default leads back to it, so that calls fail."""
+        recorded, mine = _fields(self._recorded), _fields(own)
+        common = self._recorded.keys() & own.keys()
+        changed = {field for field in recorded.keys() ^ mine.keys() if field[0] in common}
+        if not changed:
+            return ""
+        before, after = mine | recorded, recorded | mine
+        found = (
+            _cycle({field: part.first for field, part in before.items()}, set())
+            or _cycle({field: part.default for field, part in before.items()}, changed)
+            or _cycle({field: part.default for field, part in after.items()}, changed)
+        )
+        if changed.isdisjoint(found):
+            return ""
+        field = min((found - recorded.keys()) & changed or found & changed)
+        return (
+            f"the default of the {'new' if field in mine else 'removed'} field {'.'.join(field)}"
+            f" leads back to it, through {' and '.join(sorted(map('.'.join, found)))}, so calls"
+            " would recurse without end; declare that field with the default None"
+        )
 
     def missing_class(self, gone: str, own: dict[str, Schema]) -> Iterator[str]:
         """Look for a class that is gone in the recorded defaults, which methods still get."""
@@ -139,6 +166,31 @@ class FormerDefaults(Inspection):
             if path.partition(".")[0] in initial and row_at(initial, path) is None:
                 for text in filter(schemas.has_class, json.loads(row)):
                     yield without_objects(_unusable, text, f"initial value of {path}")
+
+
+def _fields(found: Mapping[str, Schema]) -> dict[_Field, schemas.Part]:
+    records = (each for each in found.items() if each[1].family in schemas.RECORDS)
+    return {(name, key): part for name, schema in records for key, part in schema.parts.items()}
+
+
+def _cycle(defaults: dict[_Field, str | None], compared: set[_Field]) -> set[_Field]:
+    """Return fields whose defaults need each other; a ``compared`` one even if it is given."""
+    texts = {field: str(text) for field, text in defaults.items() if schemas.has_class(text)}
+    keys = defaultdict[str, list[str]](list)
+    for name, key in texts:
+        keys[name].append(key)
+    graph = TopologicalSorter[_Field]()
+    for field, text in texts.items():
+        found = tried(list, walk(json.loads(text), None, False)) or ()
+        for name in {one.name for one, _ in found}:
+            for given, key in product(fields_in(text.encode(), name), keys[name]):
+                if key not in given or (name, key) in compared:
+                    graph.add(field, (name, key))
+    try:
+        graph.prepare()
+    except CycleError as error:
+        return set(error.args[1])
+    return set()
 
 
 def _hashed_and_hooked(default: str) -> tuple[list[Stored], list[Stored]]:

@@ -4,6 +4,7 @@ The oracle: that release is refused if, and only if, the value has the default.
 """
 
 from itertools import product
+from random import Random
 
 from tests.objects.changes.cluster import Cluster, Program, Refused, Wrong
 
@@ -119,6 +120,8 @@ make = Inner
 
 
 def trials():
+    for seed in range(8):
+        yield f"The defaults of two classes contain each other, seed {seed}.", run_cycle, (seed,)
     for each in product(_CHANGES, ("make()", "(1, make())", "Middle()"), (1, 3)):
         yield "'{}' for the default {}, and a value of release {}.".format(*each), run_change, each
     for each in product(_HISTORIES, _VALUES, _FORMS):
@@ -179,3 +182,28 @@ def run_change(words, default, made_in):
     if made_in == 1:
         raise Wrong("the release is not refused")
     cluster.call(cluster.nodes[0], "use")
+
+
+def run_cycle(seed):
+    """Each release changes one field; it is refused, or all values stay readable."""
+    random, held = Random(seed), {"Inner": "", "Outer": ""}
+
+    def source(held):
+        made = {name: f"{name}({'part=None' * bool(held[name])})" for name in held}
+        fields = (each and _FORMS[1].format(made.get(each)) for each in held.values())
+        return release(*fields).replace("put(Outer())", "put([Inner(), Outer()])")
+
+    cluster = Cluster(source(held))
+    node = cluster.nodes[0]
+    for _ in range(8):
+        changed = held | {random.choice([*held]): random.choice(["", "", "None", *held])}
+        disk = node.checkpoint()
+        try:
+            node.start(Program(source(changed)), disk)
+        except Refused:
+            node.start(Program(source(held)), disk)
+        else:
+            cluster.call(node, "use")
+            roll(cluster, source(held := changed))
+        cluster.call(node, "make")
+        cluster.call(node, "use")
