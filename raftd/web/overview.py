@@ -75,7 +75,9 @@ def _summary(
     own: pb.StatusReply, progress: pb.ProgressReply, listed: pb.MemberListReply, phase: str
 ) -> dict[str, Any]:
     statuses = {row.id: row.status for row in own.members if row.HasField("status")}
-    rows = {row.id: row for row in progress.rows} if progress.leader else {}
+    rows = {row.id: row for row in progress.rows}
+    if progress.leader not in rows:  # A follower's own row always has a lag of 0.
+        rows = {}
     return {
         "node": own.id,
         "role": own.role,

@@ -4,7 +4,9 @@ import pytest
 
 from raft.eraftpb import ConfState
 from raftd.service.handlers.status import leader_progress
+from raftd.web.overview import _summary
 from raftwire.errors import Code, Outcome
+from raftwire.proto import admin_pb2 as pb
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
 from tests.simulation.test_combined import apart, change, cluster, done
@@ -99,6 +101,9 @@ def test_the_live_page_does_not_take_a_refusal_for_the_progress(cluster):
     run.world.perform(2, lambda node: node.run_task(fetch(node.service.member)))
     assert run.wait(2000.0, lambda: replies)
     assert [row.id for row in replies[0].rows] == [2]
+    status = pb.StatusReply(members=[{"id": 2, "status": {}}])
+    summary = _summary(status, replies[0], pb.MemberListReply(members=[{"id": 2}]), "stable")
+    assert "progress" not in summary["members"][0]
 
 
 @pytest.mark.parametrize(("target", "code"), [(4, Code.NOT_PROMOTABLE), (5, Code.UNKNOWN_MEMBER)])
