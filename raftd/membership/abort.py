@@ -101,6 +101,7 @@ class Abort:
             await win_for_rollback(node, before.voters_outgoing, deadline)
             if not node.is_leader:
                 raise self._leadership_lost()
+            self.count += 1  # Requests from an earlier term of this node may still be waiting.
             return await self._finish(before, reply, deadline)
 
     async def _finish(

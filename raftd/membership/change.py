@@ -140,7 +140,7 @@ class Membership:
                     await self._require_aborted(request, deadline, arrival)
                 elif self._may_be_pending(request, arrival) or self._is_done(request):
                     # It may have waited for an equal plan that was not applied yet.
-                    raise _may_go_on() from error
+                    raise may_go_on() from error
             raise
 
     @asynccontextmanager
@@ -179,7 +179,7 @@ class Membership:
         node, goes_on = self._node, partial(self.checks.repeats_change, request)
         await node.until(lambda: not goes_on() or node.leading_term != arrival.term, deadline)
         if goes_on() or self._is_done(request) or may_be_finalized_after(node, arrival.applied):
-            raise _may_go_on()
+            raise may_go_on()
 
     async def _attempt(
         self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
@@ -214,15 +214,18 @@ class Membership:
     async def _until_settled(self, deadline: float, ends: bool) -> None:
         """Wait until no membership entry is pending, as one may be just after an election.
 
-        Unless the request ``ends`` a joint configuration, also wait for an automatic one to end.
+        Unless the request ``ends`` a joint configuration, also wait for an automatic one to end,
+        and for the predecessor's entries, which may have ended one.
         """
-        node = self._node
+        node, raft = self._node, self._node.raft
+
+        def lasts() -> bool:
+            log = raft.raft_log
+            return not raft.prs.auto_leave and log.match_term(log.applied, raft.term)
+
         now = asyncio.get_running_loop().time()
         await node.until(
-            lambda: (
-                not node.is_leader
-                or (self.planned.is_settled() and (ends or not node.raft.prs.auto_leave))
-            ),
+            lambda: not node.is_leader or (self.planned.is_settled() and (ends or lasts())),
             min(deadline, now + _SETTLE_ELECTIONS * node.election_timeout),
         )
 
@@ -401,7 +404,8 @@ def _timed_out(cause: str) -> AdminError:
     )
 
 
-def _may_go_on() -> AdminError:
+def may_go_on() -> AdminError:
+    """Return the error for an aborted request, whose change another request may have begun."""
     return AdminError(
         Code.CANCELLED,
         "an abort has ended this request, but may not have ended the change in progress",

@@ -11,7 +11,7 @@ from raftd.consensus.cluster_view import OUTSIDE
 from raftd.consensus.facts import MemberStatus
 from raftd.consensus.health import outvoted_reason
 from raftd.consensus.pending import FutureClient
-from raftd.membership.change import error_of
+from raftd.membership.change import error_of, may_go_on
 from raftd.membership.outcome import removed_meanwhile
 from raftd.membership.rollback import campaign_order
 from raftd.service.handler import Caller, Handler, seconds_of
@@ -34,8 +34,20 @@ _LEADER_GONE: Final = (
 
 _LEADERLESS: Final = (Code.NO_LEADER, Code.NO_QUORUM, Code.CAMPAIGN_LOST)
 
-_BY_VIEW: Final = (Code.NOT_JOINT, Code.UNKNOWN_MEMBER, Code.MEMBER_EXISTS, Code.PRECONDITION)
+_BY_VIEW: Final = (
+    Code.NOT_JOINT,
+    Code.UNKNOWN_MEMBER,
+    Code.MEMBER_EXISTS,
+    Code.PRECONDITION,
+    Code.ALREADY_JOINT,
+    Code.INVALID_CONFIG,
+)
 """Refusals that state a fact about the configuration, which a deposed leader may not know."""
+
+
+def _is_by_view(error: AdminError) -> bool:
+    """Return whether a refusal states a fact about the configuration or the planned change."""
+    return error.code in _BY_VIEW or (error.code == Code.CONF_PENDING and not error.retryable)
 
 
 async def _with_admin_errors(attempt: Awaitable[pb.MemberChangeReply]) -> pb.MemberChangeReply:
@@ -149,15 +161,16 @@ class MembershipService(HandlerGroup):
         node = self._node
         left = end - node.loop.time()
         if node.is_leader:
+            change, aborts = request.member_change, self._member.membership.abort.count
             try:
-                reply = await self._member.membership.record(request.member_change, left)
+                reply = await self._member.membership.record(change, left)
             except (AdminError, ConfChangeError) as error:
                 # The core refuses by its log, whose end a successor may have replaced.
-                if isinstance(error, ConfChangeError) or error.code in _BY_VIEW:
-                    await self._confirm_leadership(end - node.loop.time())
+                if isinstance(error, ConfChangeError) or _is_by_view(error):
+                    await self._confirm_answer(change, aborts, end)
                 raise
             if reply.unchanged:
-                await self._confirm_leadership(end - node.loop.time())
+                await self._confirm_answer(change, aborts, end)
             return reply
         asked = Request()
         asked.CopyFrom(request)
@@ -203,6 +216,18 @@ class MembershipService(HandlerGroup):
         await client.result(node.read(client, 0, None, seconds))
         if not term or node.leading_term != term:
             raise self._service.not_leader()
+
+    async def _confirm_answer(
+        self, change: pb.MemberChangeRequest, aborts: int, end: float
+    ) -> None:
+        """Confirm the answer to a request; ``aborts`` is the count at its arrival."""
+        try:
+            await self._confirm_leadership(end - self._node.loop.time())
+        except AdminError as error:
+            is_overtaken = self._member.membership.abort.count != aborts
+            if is_overtaken and change.kind not in (_Kind.ABORT, _Kind.SET_ADDR):
+                raise may_go_on() from error  # A retry would begin the aborted change again.
+            raise
 
     async def _abort_without_leader(
         self, caller: Caller, change: pb.MemberChangeRequest, end: float, failure: AdminError
@@ -296,11 +321,8 @@ class MembershipService(HandlerGroup):
             return
         if view.last_leader and view.last_leader != former:
             why = f"node {view.last_leader} was elected in term {view.term}"
-        elif view.last_leader or former:
-            why = (
-                f"the others still hear from leader {view.last_leader or former} and do not vote "
-                "against it"
-            )
+        elif view.last_leader:
+            why = f"the others still hear from leader {former} and do not vote against it"
         else:
             missing = node.cluster.missing_voters()
             why = "no majority voted for it"
@@ -310,6 +332,8 @@ class MembershipService(HandlerGroup):
             Code.CAMPAIGN_LOST,
             f"node {node.id} was not elected: {why}",
             hint=f"to move leadership from a live leader: raftctl transfer-leader {node.id}",
+            # Until it follows a leader, late votes may still elect it.
+            outcome=Outcome.NOT_APPLIED if view.last_leader else Outcome.UNKNOWN,
         )
 
     async def _transfer_leader(self, caller: Caller, request: Request) -> Message:
@@ -324,17 +348,21 @@ class MembershipService(HandlerGroup):
             try:
                 target = self._transfer_target(target)
             except AdminError as error:
-                if not error.retryable:  # A successor may have added or promoted the target.
-                    await self._confirm_leadership(seconds_of(request))
-                raise
+                if error.retryable:
+                    raise
+                # A successor may have added or promoted the target. So may a predecessor, whose
+                # entries are applied by the time of the confirmation.
+                await self._confirm_leadership(seconds_of(request))
+                target = self._transfer_target(target)
+            term = view.term
             node.transfer_leader(target)
-            patience = min(seconds_of(request), 2 * node.election_timeout)
+            give_up = node.loop.time() + 2 * node.election_timeout
             # Without a transferee the core has given up.
             await node.until(
                 lambda: (
                     view.last_leader not in (0, node.id) or (node.is_leader and not view.transferee)
                 ),
-                started + patience,
+                min(started + seconds_of(request), give_up),
             )
             if view.last_leader != target:
                 now = (
@@ -342,9 +370,12 @@ class MembershipService(HandlerGroup):
                     if view.last_leader
                     else "there is no leader yet"
                 )
+                # The order to campaign cannot be recalled; only a later term's leader voids it.
+                is_final = view.last_leader and view.term > term
                 raise AdminError(
                     Code.TRANSFER_FAILED,
                     f"leadership did not pass to node {target}: {now}",
+                    outcome=Outcome.NOT_APPLIED if is_final else Outcome.UNKNOWN,
                     details={"leader": view.last_leader},
                 )
         took_ms = int((node.loop.time() - started) * 1000)

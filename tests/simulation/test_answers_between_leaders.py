@@ -1,0 +1,100 @@
+"""Refusals stay true while the leadership moves."""
+
+import pytest
+
+from raft.eraftpb import Message, MsgTimeoutNow
+from raftwire.errors import Code, Outcome
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.simulation.operating.commands import ask
+from tests.simulation.test_combined import REPLACE, apart, cluster, done, heal
+from tests.simulation.test_final_answers import (
+    ask_the_deposed_leader,
+    replace_the_leader_behind_its_back,
+)
+
+__all__ = ["cluster"]
+
+
+def _elect_unaware_of(run, **request):
+    """Complete a change, and elect node 2, which does not know that it is committed."""
+    raft = run.world.nodes[2].raft
+    assert run.wait(1000.0, lambda: not raft.membership_log)
+    answer = ask(run.world, 3, 30.0, member_change=Change(**request))
+    assert run.wait(3000.0, lambda: raft.membership_log)
+    run.cut.add((1, 2))
+    assert run.wait(3000.0, answer.has_come)
+    assert answer.error is None
+    order = Message(msg_type=MsgTimeoutNow, to=2, from_=1, term=raft.term)
+    run.world.perform(2, lambda node: node.engine.call(lambda: raft.step(order)))
+    assert run.wait(1000.0, raft.is_leader)
+    assert raft.membership_log
+    run.cut.clear()
+
+
+def test_a_new_leader_hands_over_to_a_voter_that_its_predecessor_has_promoted(cluster):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    _elect_unaware_of(run, kind=Change.BEGIN, voters=[1, 2, 3, 4])
+    assert run.request(2, 5.0, transfer_leader={"id": 4}).error is None
+
+
+def test_a_new_leader_does_not_refuse_a_change_because_of_an_aborted_one(cluster):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.BEGIN, voters=[2, 3, 4], addrs={4: "host4"})
+    _elect_unaware_of(run, kind=Change.ABORT)
+    done(run, 2, kind=Change.DEMOTE, id=3)
+
+
+@pytest.mark.parametrize("is_joint", [False, True])
+def test_a_deposed_leader_does_not_refuse_a_change_because_of_an_aborted_one(cluster, is_joint):
+    run = cluster()
+    if is_joint:
+        done(run, 1, kind=Change.BEGIN, voters=[2, 3])
+    else:
+        run.fill(4)
+        done(run, 1, no_wait=True, **REPLACE)
+        raft = run.world.nodes[1].raft
+        assert run.wait(3000.0, lambda: 4 in raft.prs.ids() and not raft.prs.auto_leave)
+    done(run, replace_the_leader_behind_its_back(run), kind=Change.ABORT)
+    assert ask_the_deposed_leader(run, kind=Change.ADD_LEARNER, id=5, addr="host5").error is None
+
+
+@pytest.mark.parametrize("voters", [[1, 4], [1, 2]], ids=["repeated", "refused"])
+def test_an_abort_ends_a_request_whose_answer_waits_for_a_majority(cluster, voters):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, voters=[1, 4], addrs={4: "host4"})
+    run.cut |= apart([1], [4])
+    answer = ask(run.world, 1, 30.0, member_change=Change(kind=Change.BEGIN, voters=voters))
+    assert not run.wait(50.0, answer.has_come)
+    run.world.perform(1, lambda node: node.engine.step_down())
+    done(run, 1, kind=Change.ABORT, campaign=True)
+    heal(run)
+    assert run.wait(30_000.0, answer.has_come)
+    assert not run.world.checker.conf.joint
+    assert answer.error.code == Code.CANCELLED
+
+
+def test_a_transfer_that_outlasts_its_request_has_an_unknown_outcome(cluster):
+    run = cluster(delay_ms=10.0)
+    error = run.request(1, 0.005, transfer_leader={"id": 2}).error
+    assert run.wait(1000.0, run.world.nodes[2].raft.is_leader)
+    assert (error.code, error.outcome) == (Code.TRANSFER_FAILED, Outcome.UNKNOWN)
+
+
+def test_a_transfer_has_failed_for_good_once_another_node_is_elected(cluster):
+    run = cluster()
+    run.freeze(2)
+    answer = ask(run.world, 1, 5.0, transfer_leader={"id": 2})
+    assert run.request(1, 5.0, transfer_leader={"id": 3}).error is None
+    assert run.wait(1000.0, answer.has_come)
+    assert (answer.error.code, answer.error.outcome) == (Code.TRANSFER_FAILED, Outcome.NOT_APPLIED)
+
+
+def test_a_campaign_that_outlasts_its_request_has_an_unknown_outcome(cluster):
+    run = cluster(delay_ms=10.0)
+    run.world.perform(1, lambda node: node.engine.step_down())
+    assert not run.wait(20.0, run.world.leader)
+    error = run.request(2, 0.005, campaign={}).error
+    assert run.wait(200.0, run.world.nodes[2].raft.is_leader)
+    assert (error.code, error.outcome) == (Code.CAMPAIGN_LOST, Outcome.UNKNOWN)
+    assert "still hear" not in error.message
