@@ -71,8 +71,8 @@ plant(
     "test",
     (
         f"{_SERVICE}._abort",
-        "or not stuck:",
-        "or not (stuck and self._view.members.to_conf_state().voters_outgoing):",
+        "not in _LEADERLESS or",
+        "not in _LEADERLESS or not self._view.members.to_conf_state().voters_outgoing or",
     ),
     needs=_test("an_old_voter_that_has_missed_the_begin_passes_an_abort_on"),
 )
