@@ -438,7 +438,7 @@ def member_change(
 
 
 def campaign(*, timeout: float | None = None) -> Call[pb.CampaignReply]:
-    """Have this node stand for election; it fails with CAMPAIGN_LOST if it is not elected."""
+    """Have this node stand for election; it fails with CAMPAIGN_LOST unless elected in time."""
     return _write(pb.CampaignReply, timeout, campaign=pb.CampaignRequest())
 
 

@@ -212,6 +212,12 @@ class ClusterView:
         return self._raft.raft_log.applied
 
     @property
+    def applied_in_own_term(self) -> bool:
+        """Whether an entry of the current term is applied, and so all those of earlier leaders."""
+        log = self._raft.raft_log
+        return log.match_term(log.applied, self._raft.term)
+
+    @property
     def members(self) -> Members:
         """The members of the applied configuration."""
         return self._raft.prs

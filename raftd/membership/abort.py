@@ -25,7 +25,7 @@ class Abort:
     """Serves requests to abort a change.
 
     Attributes:
-        count: How many of them this node has taken as the leader.
+        count: How many of them this node has taken, as the leader or not.
         accepted: How many have begun to end a change; the others were refused, or still wait.
     """
 
@@ -101,7 +101,6 @@ class Abort:
             await win_for_rollback(node, before.voters_outgoing, deadline)
             if not node.is_leader:
                 raise self._leadership_lost()
-            self.count += 1  # Requests from an earlier term of this node may still be waiting.
             return await self._finish(before, reply, deadline)
 
     async def _finish(

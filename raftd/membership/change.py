@@ -220,8 +220,7 @@ class Membership:
         node, raft = self._node, self._node.raft
 
         def lasts() -> bool:
-            log = raft.raft_log
-            return not raft.prs.auto_leave and log.match_term(log.applied, raft.term)
+            return not raft.prs.auto_leave and node.cluster.applied_in_own_term
 
         now = asyncio.get_running_loop().time()
         await node.until(

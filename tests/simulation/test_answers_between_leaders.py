@@ -2,7 +2,7 @@
 
 import pytest
 
-from raft.eraftpb import Message, MsgTimeoutNow
+from raft.eraftpb import Message, MsgAppendResponse, MsgTimeoutNow
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
@@ -60,14 +60,25 @@ def test_a_deposed_leader_does_not_refuse_a_change_because_of_an_aborted_one(clu
 
 
 @pytest.mark.parametrize("voters", [[1, 4], [1, 2]], ids=["repeated", "refused"])
-def test_an_abort_ends_a_request_whose_answer_waits_for_a_majority(cluster, voters):
+@pytest.mark.parametrize("campaign", [False, True])
+@pytest.mark.parametrize("successor", [1, 2])
+def test_an_abort_ends_a_request_whose_answer_waits_for_a_majority(
+    cluster, voters, campaign, successor
+):
     run = cluster()
     done(run, 1, kind=Change.BEGIN, voters=[1, 4], addrs={4: "host4"})
     run.cut |= apart([1], [4])
     answer = ask(run.world, 1, 30.0, member_change=Change(kind=Change.BEGIN, voters=voters))
     assert not run.wait(50.0, answer.has_come)
     run.world.perform(1, lambda node: node.engine.step_down())
-    done(run, 1, kind=Change.ABORT, campaign=True)
+    abort = ask(run.world, 1, 30.0, member_change=Change(kind=Change.ABORT, campaign=campaign))
+    if successor == 1:
+        run.cut |= apart([2, 3], [4])
+    else:
+        raft = run.world.nodes[2].raft
+        run.world.perform(2, lambda node: node.engine.call(lambda: raft.hup(transfer=True)))
+    assert run.wait(30_000.0, abort.has_come)
+    assert abort.error is None
     heal(run)
     assert run.wait(30_000.0, answer.has_come)
     assert not run.world.checker.conf.joint
@@ -98,3 +109,88 @@ def test_a_campaign_that_outlasts_its_request_has_an_unknown_outcome(cluster):
     assert run.wait(200.0, run.world.nodes[2].raft.is_leader)
     assert (error.code, error.outcome) == (Code.CAMPAIGN_LOST, Outcome.UNKNOWN)
     assert "still hear" not in error.message
+
+
+def test_a_transfer_to_a_voter_that_never_caught_up_has_failed_for_good(cluster):
+    run = cluster()
+    run.cut |= apart([1], [2])
+    done(run, 1, kind=Change.SET_ADDR, id=3, addr="host3")
+    error = run.request(1, 5.0, transfer_leader={"id": 2}).error
+    heal(run)
+    assert not run.wait(2000.0, run.world.nodes[2].raft.is_leader)
+    assert (error.code, error.outcome) == (Code.TRANSFER_FAILED, Outcome.NOT_APPLIED)
+
+
+def test_a_lagging_voter_may_catch_up_after_the_request_for_a_transfer_has_ended(cluster):
+    run = cluster()
+    run.cut |= apart([1], [2])
+    done(run, 1, kind=Change.SET_ADDR, id=3, addr="host3")
+    error = run.request(1, 0.005, transfer_leader={"id": 2}).error
+    heal(run)
+    assert run.wait(2000.0, run.world.nodes[2].raft.is_leader)
+    assert (error.code, error.outcome) == (Code.TRANSFER_FAILED, Outcome.UNKNOWN)
+
+
+def test_a_transfer_is_in_doubt_once_its_target_was_told_to_campaign(cluster):
+    run = cluster()
+    run.freeze(2)
+    error = run.request(1, 5.0, transfer_leader={"id": 2}).error
+    assert (error.code, error.outcome) == (Code.TRANSFER_FAILED, Outcome.UNKNOWN)
+    assert "may still be elected" in error.hint
+
+
+def test_a_campaign_without_a_majority_advises_how_to_get_one(cluster):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, voters=[1, 4], addrs={4: "host4"})
+    run.sever(apart([4], [1, 2, 3]))
+    assert run.wait(5000.0, lambda: not run.world.leader())
+    error = run.request(2, 5.0, campaign={}).error
+    assert error.code == Code.CAMPAIGN_LOST
+    assert "raftctl member abort" in error.hint
+
+
+def _ask_before_a_late_first_commit(run, **request):
+    """Ask node 2, and withhold its acknowledgements for longer than it waits for them."""
+    node = run.world.nodes[2]
+    step = type(node.raft).step
+
+    def step_without_acknowledgements(raft, message, *rest):
+        if message.msg_type != MsgAppendResponse:
+            step(raft, message, *rest)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(type(node.raft), "step", step_without_acknowledgements)
+        answer = ask(run.world, 2, 30.0, member_change=Change(**request))
+        assert not run.wait(3500 * node.engine.election_timeout, answer.has_come)
+    assert node.raft.is_leader()
+    return answer
+
+
+@pytest.mark.parametrize("voters", [[2, 3, 4], [1, 2]], ids=["the same", "another"])
+def test_a_slow_new_leader_does_not_answer_by_an_aborted_change(cluster, voters):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.BEGIN, voters=[2, 3, 4], addrs={4: "host4"})
+    _elect_unaware_of(run, kind=Change.ABORT)
+    answer = _ask_before_a_late_first_commit(run, kind=Change.BEGIN, voters=voters)
+    assert run.wait(30_000.0, answer.has_come)
+    assert answer.error is None
+    assert run.world.checker.conf.joint
+
+
+def test_a_slow_new_leader_does_not_deny_a_member_that_its_predecessor_has_added(cluster):
+    run = cluster(delay_ms=10.0)
+    _elect_unaware_of(run, kind=Change.BEGIN, voters=[1, 2, 3], learners=[4], addrs={4: "host4"})
+    answer = _ask_before_a_late_first_commit(run, kind=Change.SET_ADDR, id=4, addr="host4")
+    assert run.wait(30_000.0, answer.has_come)
+    assert answer.error is None
+
+
+def test_an_abort_ends_a_request_that_a_slow_new_leader_would_check_again(cluster):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.BEGIN, voters=[2, 3, 4], addrs={4: "host4"})
+    _elect_unaware_of(run, kind=Change.ABORT)
+    answer = _ask_before_a_late_first_commit(run, kind=Change.BEGIN, voters=[1, 2])
+    done(run, 2, kind=Change.ABORT)
+    assert run.wait(30_000.0, answer.has_come)
+    assert answer.error.code == Code.CANCELLED
+    assert not run.world.checker.conf.joint

@@ -33,7 +33,7 @@ def test_a_refusal_by_the_core_does_not_deny_an_earlier_attempt(cluster):
     run.cut.add((3, 2))  # The second attempt must find the Finalize uncommitted.
     second.raft.propose_finalize()
     run.kill(1)
-    assert run.wait(1000.0, lambda: second.service.member.membership.abort.count)
+    assert run.wait(1000.0, lambda: second.service.member.membership.abort.count == 2)
     run.cut.discard((3, 2))
     assert run.wait(30_000.0, answer.has_come)
     assert (answer.error.code, answer.error.outcome) == (Code.CONF_PENDING, Outcome.UNKNOWN)

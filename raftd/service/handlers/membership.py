@@ -166,12 +166,13 @@ class MembershipService(HandlerGroup):
                 reply = await self._member.membership.record(change, left)
             except (AdminError, ConfChangeError) as error:
                 # The core refuses by its log, whose end a successor may have replaced.
-                if isinstance(error, ConfChangeError) or _is_by_view(error):
-                    await self._confirm_answer(change, aborts, end)
-                raise
-            if reply.unchanged:
-                await self._confirm_answer(change, aborts, end)
-            return reply
+                is_in_doubt = isinstance(error, ConfChangeError) or _is_by_view(error)
+                if not is_in_doubt or await self._confirm_answer(change, aborts, end):
+                    raise
+            else:
+                if not reply.unchanged or await self._confirm_answer(change, aborts, end):
+                    return reply
+            return await self._record(caller, request, end)
         asked = Request()
         asked.CopyFrom(request)
         asked.deadline_ms = max(1, int(left * 1000))
@@ -186,6 +187,9 @@ class MembershipService(HandlerGroup):
     async def _abort(self, caller: Caller, request: Request, end: float) -> pb.MemberChangeReply:
         """Have the leader abort a change; without one, a voter of the old configuration."""
         node, change = self._node, request.member_change
+        if not node.is_leader:
+            # Requests from an earlier term of this node may still be waiting, whoever leads next.
+            self._member.membership.abort.count += 1
         # A member that knows of no change may have missed it, so it leaves the answer to a leader.
         # So does one that is no old voter, and therefore cannot campaign. Another member's
         # call to campaign is always tried: that member knows which refusals to disregard.
@@ -219,15 +223,28 @@ class MembershipService(HandlerGroup):
 
     async def _confirm_answer(
         self, change: pb.MemberChangeRequest, aborts: int, end: float
-    ) -> None:
-        """Confirm the answer to a request; ``aborts`` is the count at its arrival."""
-        try:
-            await self._confirm_leadership(end - self._node.loop.time())
-        except AdminError as error:
+    ) -> bool:
+        """Confirm the answer to a request; ``aborts`` is the count at its arrival.
+
+        Return False if the request must be checked again: the answer was made before the entries
+        of earlier leaders were applied, which they are now.
+        """
+
+        def require_no_abort() -> None:
             is_overtaken = self._member.membership.abort.count != aborts
             if is_overtaken and change.kind not in (_Kind.ABORT, _Kind.SET_ADDR):
-                raise may_go_on() from error  # A retry would begin the aborted change again.
+                raise may_go_on()  # A retry would begin the aborted change again.
+
+        # An abort or a finalize consults the unapplied entries, and must not end a later change.
+        stands = self._view.applied_in_own_term or change.kind in (_Kind.ABORT, _Kind.FINALIZE)
+        try:
+            await self._confirm_leadership(end - self._node.loop.time())
+        except AdminError:
+            require_no_abort()
             raise
+        if not stands:
+            require_no_abort()
+        return stands
 
     async def _abort_without_leader(
         self, caller: Caller, change: pb.MemberChangeRequest, end: float, failure: AdminError
@@ -319,19 +336,20 @@ class MembershipService(HandlerGroup):
         )
         if node.is_leader:
             return
+        hint = f"to move leadership from a live leader: raftctl transfer-leader {node.id}"
         if view.last_leader and view.last_leader != former:
             why = f"node {view.last_leader} was elected in term {view.term}"
         elif view.last_leader:
             why = f"the others still hear from leader {former} and do not vote against it"
         else:
             missing = node.cluster.missing_voters()
-            why = "no majority voted for it"
+            why, hint = "no majority voted for it", view.no_leader_error().hint
             if missing:
                 why += f"; unreachable: {', '.join(map(str, missing))}"
         raise AdminError(
             Code.CAMPAIGN_LOST,
             f"node {node.id} was not elected: {why}",
-            hint=f"to move leadership from a live leader: raftctl transfer-leader {node.id}",
+            hint=hint,
             # Until it follows a leader, late votes may still elect it.
             outcome=Outcome.NOT_APPLIED if view.last_leader else Outcome.UNKNOWN,
         )
@@ -354,7 +372,7 @@ class MembershipService(HandlerGroup):
                 # entries are applied by the time of the confirmation.
                 await self._confirm_leadership(seconds_of(request))
                 target = self._transfer_target(target)
-            term = view.term
+            before = view.position()
             node.transfer_leader(target)
             give_up = node.loop.time() + 2 * node.election_timeout
             # Without a transferee the core has given up.
@@ -365,22 +383,29 @@ class MembershipService(HandlerGroup):
                 min(started + seconds_of(request), give_up),
             )
             if view.last_leader != target:
-                now = (
-                    f"node {view.last_leader} leads"
-                    if view.last_leader
-                    else "there is no leader yet"
-                )
-                # The order to campaign cannot be recalled; only a later term's leader voids it.
-                is_final = view.last_leader and view.term > term
-                raise AdminError(
-                    Code.TRANSFER_FAILED,
-                    f"leadership did not pass to node {target}: {now}",
-                    outcome=Outcome.NOT_APPLIED if is_final else Outcome.UNKNOWN,
-                    details={"leader": view.last_leader},
-                )
+                raise self._transfer_error(target, before.term, before.last_index)
         took_ms = int((node.loop.time() - started) * 1000)
         return pb.TransferLeaderReply(
             from_id=node.id, to_id=view.last_leader, term=view.term, took_ms=took_ms
+        )
+
+    def _transfer_error(self, target: int, term: int, last_index: int) -> AdminError:
+        """Return the failure of a transfer that began at this term and end of the log."""
+        view, progress = self._view, self._view.members.get(target)
+        if self._node.leading_term == term:
+            # Only a target with the whole log is told to campaign.
+            lags = progress is not None and progress.matched < last_index
+            is_final = lags and view.transferee != target
+        else:
+            # The order to campaign cannot be recalled; only a later term's leader voids it.
+            is_final = bool(view.last_leader) and view.term > term
+        now = f"node {view.last_leader} leads" if view.last_leader else "there is no leader yet"
+        return AdminError(
+            Code.TRANSFER_FAILED,
+            f"leadership did not pass to node {target}: {now}",
+            hint=None if is_final else f"node {target} may still be elected: see `raftctl status`",
+            outcome=Outcome.NOT_APPLIED if is_final else Outcome.UNKNOWN,
+            details={"leader": view.last_leader},
         )
 
     def _transfer_target(self, wanted: int) -> int:

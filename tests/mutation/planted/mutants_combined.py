@@ -80,7 +80,7 @@ plant(
     "combined-deposed-leader-refuses",
     "a leader that has been replaced refuses an abort by its own view",
     "test",
-    (f"{_SERVICE}._record", " or _is_by_view(error):", ":"),
+    (f"{_SERVICE}._record", " or _is_by_view(error)", ""),
     needs=_test("a_deposed_leader_does_not_deny_a_change_of_its_successor"),
 )
 plant(
