@@ -4,7 +4,6 @@ The checker requires all committed entries of each leader, whichever nodes run. 
 cluster must serve without a command. The old voter loses only entries that a new voter has too.
 """
 
-import random
 from itertools import product
 from typing import NamedTuple
 
@@ -214,11 +213,6 @@ class Story:
         assert run.serves(20_000.0)
         members = [self.nodes[k] for k in run.world.checker.conf.members()]
         assert run.wait(10_000.0, lambda: not any(node.marked for node in members))
-
-
-@pytest.fixture(autouse=True)
-def _repeatable_pauses(monkeypatch):
-    monkeypatch.setattr("raftd.membership.rollback.random", random.Random(0))
 
 
 def test_an_overruled_rollback_does_not_hide_the_reports_of_a_later_one(cluster):
