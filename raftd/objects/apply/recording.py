@@ -172,9 +172,11 @@ def next_command(
     if any(WITHHELD in member for member in members):
         return None  # Its classes might not fit those of the others.
     each = [announced(member) for member in members]
+    # The first gives a new field its default, which in a later release may have unrecorded parts.
+    by_age = sorted(each, key=lambda own: _changes(own, state.schemas))
     changed = []
     for name in sorted({*state.schemas, *(name for member in each for name in member)}):
-        having = [member[name] for member in each if name in member]
+        having = [own[name] for own in (by_age if name in state.schemas else each) if name in own]
         if (schema := schemas.successor(name, state.schemas.get(name), having)) is None:
             if name not in state.schemas:
                 conflicts = (schemas.conflict(name, *pair) for pair in permutations(having, 2))
@@ -189,6 +191,14 @@ def next_command(
     # Large enums come last, because calls are less likely to wait for them.
     changed.sort(key=lambda pair: len(pair[1]))
     return record_command(schemas=dict(next(chunks(changed, entry_bytes)))) if changed else None
+
+
+def _changes(own: Mapping[str, Schema], recorded: Mapping[str, Schema]) -> tuple[int, int]:
+    """Count the parts that a member has added to the recorded classes, and those that it lacks."""
+    both = [
+        (own[name].parts.keys(), recorded[name].parts.keys()) for name in own if name in recorded
+    ]
+    return sum(len(new - old) for new, old in both), sum(len(old - new) for new, old in both)
 
 
 def _lost_default(state: State, name: str, schema: Schema) -> str:

@@ -118,8 +118,22 @@ make = Inner
 """,
 }
 
+# A field of the inner class, before and after the release that one member gets early.
+_SKIPS = (
+    ("", _FORMS[1].format("('a',)")),
+    ("", _FORMS[1].format("Kind.B")),
+    ("", "1"),
+    ("1", ""),
+)
+
 
 def trials():
+    for each in product(_SKIPS, _FORMS, range(3)):
+        yield (
+            "With the change {} inside {}, member {} skips a release.".format(*each),
+            run_skip,
+            each,
+        )
     for seed in range(8):
         yield f"The defaults of two classes contain each other, seed {seed}.", run_cycle, (seed,)
     for each in product(_CHANGES, ("make()", "(1, make())", "Middle()"), (1, 3)):
@@ -182,6 +196,27 @@ def run_change(words, default, made_in):
     if made_in == 1:
         raise Wrong("the release is not refused")
     cluster.call(cluster.nodes[0], "use")
+
+
+def run_skip(change, form, early):
+    """The members agree, and each can restart; the inner field has had two defaults, if any."""
+    cluster = Cluster(release(change[0] and "0", ""))
+    roll(cluster, release(change[0], ""))
+    cluster.call(cluster.nodes[0], "make")
+    sources, shown = [release(inner, form.format("Inner()")) for inner in change], set()
+    for at, node in [*enumerate(cluster.nodes)] * 2:
+        try:
+            node.start(Program(sources[at == early]), node.checkpoint())
+        except Refused as error:
+            raise Wrong(f"refused: {error}") from None
+        cluster.prepare(node)
+        cluster.call(node, "make")
+        if at != early:
+            shown.update(map(repr, cluster.call(node, "use")))
+    if len(shown) > 1:
+        raise Wrong(f"a value has changed: {shown}")
+    roll(cluster, sources[1])
+    cluster.call(node, "use")
 
 
 def run_cycle(seed):
