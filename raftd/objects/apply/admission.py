@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from decimal import localcontext
 from functools import lru_cache
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final
 
 from raftd.objects.apply.former_defaults import FormerDefaults
@@ -393,17 +393,27 @@ class _Admission(Inspection):
         if schema and (newest := schema.parts.get(form.names[-1])) and not newest.is_retired:
             return
         # A row without an instance counts too, since searching it takes time.
-        found = (
-            (at, one)
+        in_rows = (
+            (_store_again, at, one)
             for at, row, _ in self._rows(form.name)
             for one in [each for each, _ in walk(parse(row), form.name, False)] or (None,)
         )
-        features = features_at(SCHEMAS_VERSION)
+        in_defaults = ((_moved_default, *each) for each in self._in_defaults(form.name))
+        found, features = chain(in_rows, in_defaults), features_at(SCHEMAS_VERSION)
         while step := list(islice(found, _STEP_VALUES)):
             with using(features), using_schemas(self._recorded), localcontext(DECIMAL_CONTEXT):
-                trials = (without_objects(_store_again, form, one, at) for at, one in step if one)
+                trials = (without_objects(trial, form, one, at) for trial, at, one in step if one)
                 why = next(filter(None, trials), "")
             yield why
+
+    def _in_defaults(self, name: str) -> Iterator[tuple[str, Stored]]:
+        """Yield the instances in the defaults that calls store, also those of removed fields."""
+        for owner, schema in self._recorded.items():
+            is_declared = isinstance(classes.BY_NAME.get(owner), classes.Record)
+            for key, part in schema.parts.items() if is_declared else ():
+                first = part.first if part.is_retired else None  # `_rows` fills in the others.
+                found = tried(list, instances_in(name, part.default, part.unvalidated, first))
+                yield from ((f"{owner}.{key}", one) for one in found or ())
 
 
 def classes_within_keys(row: bytes) -> set[tuple[str, str]]:
@@ -451,6 +461,20 @@ def _reproduce(form: classes.Hooks, data: bytes, version: int, where: str) -> st
         return (
             f"encode= and decode= of {form.name} have changed: they turn {before:.200}"
             f" {where} into {again or 'no value':.200}; {advice}"
+        )
+    return ""
+
+
+def _moved_default(form: classes.Hooks, stored: Stored, field: str) -> str:
+    """Return why calls would store a default in another version; errors are checked apart."""
+    again = tried(lambda: parse(encode(decoded(stored), field, quiet=True)))
+    version = stored.notes.get(VERSION, 1)
+    if isinstance(again, dict) and (other := again.get(VERSION, 1)) != version:
+        return (
+            f"{form.name} would move {json.dumps(stored.data):.200} in a recorded default of"
+            f" {field} from version {version} to {other}, unlike the other members; let the"
+            f" decode= of version {version} make it without a random or rounded part, and the new"
+            " encode= keep all of it"
         )
     return ""
 

@@ -126,8 +126,17 @@ _SKIPS = (
     ("1", ""),
 )
 
+# Fields whose default calls of release 6 store, although no row has it.
+_UNSTORED = (
+    "if RELEASE == 2: part: object = {}",
+    "if RELEASE in (2, 3): part: object = {} if RELEASE < 3 else None",
+    "if RELEASE > 1: part: object = {} if RELEASE == 5 else None",
+)
+
 
 def trials():
+    for each in product(_UNSTORED, ("make()", "(1, make())"), (False, True)):
+        yield "New hooks meet '{}' with {}; random: {}.".format(*each), run_hooks, each
     for each in product(_SKIPS, _FORMS, range(3)):
         yield (
             "With the change {} inside {}, member {} skips a release.".format(*each),
@@ -217,6 +226,24 @@ def run_skip(change, form, early):
         raise Wrong(f"a value has changed: {shown}")
     roll(cluster, sources[1])
     cluster.call(node, "use")
+
+
+def run_hooks(field, default, is_random):
+    source = _CHANGING.replace("if RELEASE > 1: part: object = {} if RELEASE < 3 else None", field)
+    source = source.format(_CHANGES["would move"], default)
+    source = source if is_random else source.replace("uuid.uuid4().hex", "'a'")
+    cluster = Cluster("RELEASE = 1" + source)
+    cluster.call(cluster.nodes[0], "make")
+    try:
+        for number in range(2, 7):
+            roll(cluster, f"RELEASE = {number}{source}")
+    except Refused as error:
+        if not is_random or "would move" not in str(error):
+            raise Wrong(f"refused: {error}") from None
+    else:
+        if is_random:
+            raise Wrong("the release is not refused")
+        cluster.call(cluster.nodes[0], "make")
 
 
 def run_cycle(seed):
