@@ -49,10 +49,11 @@ def test_an_unchanged_program_need_not_read_its_own_default():
 
 
 @pytest.mark.parametrize("default", ["Kind.B", "Mail('')"])
-def test_a_field_from_before_the_schema_must_be_readable_to_return(default):
+@pytest.mark.parametrize("other", ["id: int = 0", "pass"])
+def test_a_field_from_before_the_schema_must_be_readable_to_return(default, other):
     cluster, strict = Cluster(release("", default), 3), ("STRICT = False", "STRICT = True")
     cluster.call(cluster.nodes[0], "make")
-    with_id = "class Outer:", "class Outer:\n    id: int = 0"
+    with_id = "class Outer:", f"class Outer:\n    {other}"
     roll(cluster, release("", "").replace(*strict).replace(*with_id))
     cluster.raise_version(4)
     with pytest.raises(Refused, match=r"an earlier release had the field Outer\.part"):

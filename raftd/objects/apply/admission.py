@@ -153,13 +153,14 @@ class _Admission(Inspection):
         new = [key for key in own.parts if key not in schema.parts]
         gone = [key for key in retired if key not in own.parts]
         if is_whole and has_fields:
-            # No more is checked: an unchanged program may import a class only at times.
+            # Its fields are not read: an unchanged program may import a class only at times.
             if gone and new and any(self._instances(name)):
                 yield schemas.undeclared_rename(name, gone[0], new[0])
         elif is_whole:
             yield from (self._missing_part(name, schema, key) for key in gone)
-        elif has_fields:
-            for key in retired + new:  # A new one may have been removed before the first schema.
+        if has_fields:
+            # A new one may have been removed before the first schema.
+            for key in new if is_whole else retired + new:
                 if key in own.parts:
                     yield without_objects(self._unreadable_field, name, schema, key)
 
