@@ -172,11 +172,9 @@ def next_command(
     if any(WITHHELD in member for member in members):
         return None  # Its classes might not fit those of the others.
     each = [announced(member) for member in members]
-    # The first gives a new field its default, which in a later release may have unrecorded parts.
-    by_age = sorted(each, key=lambda own: _changes(own, state.schemas))
     changed = []
     for name in sorted({*state.schemas, *(name for member in each for name in member)}):
-        having = [own[name] for own in (by_age if name in state.schemas else each) if name in own]
+        having = _oldest_first(name, each, state.schemas)
         if (schema := schemas.successor(name, state.schemas.get(name), having)) is None:
             if name not in state.schemas:
                 conflicts = (schemas.conflict(name, *pair) for pair in permutations(having, 2))
@@ -193,12 +191,26 @@ def next_command(
     return record_command(schemas=dict(next(chunks(changed, entry_bytes)))) if changed else None
 
 
-def _changes(own: Mapping[str, Schema], recorded: Mapping[str, Schema]) -> tuple[int, int]:
-    """Count the parts that a member has added to the recorded classes, and those that it lacks."""
-    both = [
-        (own[name].parts.keys(), recorded[name].parts.keys()) for name in own if name in recorded
-    ]
-    return sum(len(new - old) for new, old in both), sum(len(old - new) for new, old in both)
+def _oldest_first(
+    name: str, members: list[dict[str, Schema]], recorded: Mapping[str, Schema]
+) -> list[Schema]:
+    """Return the members' schemas of a class; the first gives new fields their default.
+
+    In a later release, the instances in that default may have parts that the others lack.
+    """
+    having = [own for own in members if name in own]
+    defaults = "".join(
+        own[name].parts[key].default or ""
+        for own in having
+        for key in own[name].parts.keys() - recorded.get(name, own[name]).parts.keys()
+    ).encode()
+    inner = [each for each in recorded if row_filter(each)(defaults)] if defaults else []
+
+    def changes(own: dict[str, Schema]) -> tuple[int, int]:
+        both = [(own[k].parts.keys(), recorded[k].parts.keys()) for k in inner if k in own]
+        return sum(len(new - old) for new, old in both), sum(len(old - new) for new, old in both)
+
+    return [own[name] for own in sorted(having, key=changes)]
 
 
 def _lost_default(state: State, name: str, schema: Schema) -> str:

@@ -213,6 +213,8 @@ def run_skip(change, form, early):
     roll(cluster, release(change[0], ""))
     cluster.call(cluster.nodes[0], "make")
     sources, shown = [release(inner, form.format("Inner()")) for inner in change], set()
+    # The later release also withdraws a field, so it need not have more new ones.
+    sources[0] = sources[0].replace("class Outer:", "class Outer:\n    size: int = 0")
     for at, node in [*enumerate(cluster.nodes)] * 2:
         try:
             node.start(Program(sources[at == early]), node.checkpoint())
