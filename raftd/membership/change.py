@@ -288,7 +288,7 @@ class Membership:
             )
         moved = await self._addresses.verify(request, known)
         if request.kind == Kind.PROMOTE and not request.wait and not request.unsafe:
-            await self._require_caught_up(request.id, deadline)
+            await self._require_caught_up(request.id, deadline, arrival)
         addresses = self._addresses.of_newcomers(request, target.ids - known)
         probed = {*target.voters, *addresses}
         unreachable = await self._reach.unreachable(probed, addresses | moved)
@@ -298,8 +298,14 @@ class Membership:
         reply = self.checks.preview(request, before, target, self.checks.facts(probed, unreachable))
         reply.addrs.update(addresses | moved)
         # Only now, so that a refused request changes nothing.
-        for node_id, address in moved.items():
-            await self._addresses.replicate(request, node_id, address, deadline)
+        try:
+            for node_id, address in moved.items():
+                await self._addresses.replicate(request, node_id, address, deadline)
+        except AdminError as error:
+            # An abort that has found no change leaves no entry for the next leader to see.
+            if self.abort.count != arrival.aborts:
+                raise may_go_on() from error
+            raise
         # After the last wait, during which an abort may have come.
         self._require_not_overtaken(arrival)
         if self._has_moved_on(before, former_plan):
@@ -336,7 +342,7 @@ class Membership:
             facts = replace(self._node.cluster.facts(), lagging=unknown)
         return facts
 
-    async def _require_caught_up(self, node_id: int, deadline: float) -> None:
+    async def _require_caught_up(self, node_id: int, deadline: float, arrival: _Arrival) -> None:
         """Raise LEARNER_LAGGING if a learner cannot be promoted now.
 
         Waits a moment, because it may just have been added, or this node just elected.
@@ -346,7 +352,7 @@ class Membership:
         while node_id in own_problems(node.cluster.facts()) and node.loop.time() < give_up:  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
         facts = await self._roll_call(frozenset((node_id,)), deadline)
-        require_leader(self._node)
+        self._require_not_overtaken(arrival)
         problem, progress = own_problems(facts).get(node_id), node.raft.prs.get(node_id)
         if problem is not None and progress is not None:
             matched, last = progress.matched, node.raft.raft_log.last_index()
@@ -363,7 +369,9 @@ class Membership:
 
     async def _finalize(
         self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
-    ) -> MemberChangeReply:
+    ) -> MemberChangeReply | None:
+        if self._node.unapplied("ROLLBACK") and not self._node.cluster.applied_in_own_term:
+            return None  # A predecessor may have completed that abort before this request.
         before = self.checks.joint_to_end(request)
         voters = frozenset(before.voters)
         if not request.unsafe and not request.wait:

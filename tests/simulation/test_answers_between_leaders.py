@@ -194,3 +194,24 @@ def test_an_abort_ends_a_request_that_a_slow_new_leader_would_check_again(cluste
     assert run.wait(30_000.0, answer.has_come)
     assert answer.error.code == Code.CANCELLED
     assert not run.world.checker.conf.joint
+
+
+def test_a_new_leader_does_not_refuse_a_finalize_because_of_an_aborted_plan(cluster):
+    run = cluster(delay_ms=10.0)
+    first, second = run.world.nodes[1], run.world.nodes[2]
+    ask(run.world, 1, 30.0, member_change=Change(no_wait=True, **REPLACE))
+    assert run.wait(3000.0, lambda: first.raft.membership_log)
+    with first.planned.holding():
+        assert run.wait(3000.0, second.raft.prs.is_in_membership_change)
+        _elect_unaware_of(run, kind=Change.ABORT)
+    error = run.request(2, 5.0, member_change=Change(kind=Change.FINALIZE)).error
+    assert error.code == Code.NOT_JOINT
+
+
+def test_a_slow_new_leader_does_not_cancel_a_change_because_of_an_earlier_abort(cluster):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.BEGIN, voters=[2, 3, 4], addrs={4: "host4"})
+    _elect_unaware_of(run, kind=Change.ABORT)
+    answer = _ask_before_a_late_first_commit(run, kind=Change.CHANGE, voters=[2, 3, 4])
+    assert run.wait(30_000.0, answer.has_come)
+    assert answer.error is None

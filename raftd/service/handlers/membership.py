@@ -50,6 +50,11 @@ def _is_by_view(error: AdminError) -> bool:
     return error.code in _BY_VIEW or (error.code == Code.CONF_PENDING and not error.retryable)
 
 
+def _invites_retry(error: AdminError) -> bool:
+    """Return whether a client or a member may send the request again as a new one."""
+    return error.retryable and error.outcome is Outcome.NOT_APPLIED
+
+
 async def _with_admin_errors(attempt: Awaitable[pb.MemberChangeReply]) -> pb.MemberChangeReply:
     """Convert a refusal by the core, whose outcome also depends on the earlier attempts."""
     try:
@@ -123,6 +128,7 @@ class MembershipService(HandlerGroup):
         change, before = request.member_change, self._view.members.to_conf_state()
         plan, applied = membership.planned.request, self._view.applied
         prepares = plan is not None and plan.kind != _Kind.FINALIZE
+        aborts = membership.abort.count
         while True:
             left = end - node.loop.time()
             try:
@@ -148,13 +154,27 @@ class MembershipService(HandlerGroup):
                 if final or request.no_forward or left <= 0:
                     if lost:
                         error.outcome = Outcome.UNKNOWN
+                    if _invites_retry(error):
+                        self._require_no_abort(change, aborts)
                     raise
                 lost |= error.outcome is Outcome.UNKNOWN
+            # Wait for the next leader.
+            await asyncio.sleep(min(max(left, 0), node.config.heartbeat / 2))
+            # Only that leader knows whether the abort has succeeded, as after a lost answer.
+            lost |= self._is_overtaken(change, aborts)
             # The abort of a plan must also end the joint configurations that its steps begin.
             if lost and (change.kind != _Kind.ABORT or (before.voters_outgoing and not prepares)):
                 change.repeats_after = max(1, applied)
-            # Wait for the next leader.
-            await asyncio.sleep(min(max(left, 0), node.config.heartbeat / 2))
+
+    def _is_overtaken(self, change: pb.MemberChangeRequest, aborts: int) -> bool:
+        """Return whether an abort has followed a request; ``aborts`` is its count on arrival."""
+        can_be_aborted = change.kind not in (_Kind.ABORT, _Kind.SET_ADDR)
+        return can_be_aborted and self._member.membership.abort.count != aborts
+
+    def _require_no_abort(self, change: pb.MemberChangeRequest, aborts: int) -> None:
+        """End a request after an abort: a retry would begin the aborted change again."""
+        if self._is_overtaken(change, aborts):
+            raise may_go_on()
 
     async def _record(self, caller: Caller, request: Request, end: float) -> pb.MemberChangeReply:
         """Have the leader check and record a change."""
@@ -229,21 +249,15 @@ class MembershipService(HandlerGroup):
         Return False if the request must be checked again: the answer was made before the entries
         of earlier leaders were applied, which they are now.
         """
-
-        def require_no_abort() -> None:
-            is_overtaken = self._member.membership.abort.count != aborts
-            if is_overtaken and change.kind not in (_Kind.ABORT, _Kind.SET_ADDR):
-                raise may_go_on()  # A retry would begin the aborted change again.
-
         # An abort or a finalize consults the unapplied entries, and must not end a later change.
         stands = self._view.applied_in_own_term or change.kind in (_Kind.ABORT, _Kind.FINALIZE)
         try:
             await self._confirm_leadership(end - self._node.loop.time())
         except AdminError:
-            require_no_abort()
+            self._require_no_abort(change, aborts)
             raise
         if not stands:
-            require_no_abort()
+            self._require_no_abort(change, aborts)
         return stands
 
     async def _abort_without_leader(

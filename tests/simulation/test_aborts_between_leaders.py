@@ -1,0 +1,100 @@
+"""An abort stays final while the leadership moves."""
+
+import pytest
+
+from raft.eraftpb import MsgAppend
+from raftwire.errors import Code, Outcome
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.simulation.operating.commands import ask
+from tests.simulation.test_combined import apart, change, cluster, done, heal
+
+__all__ = ["cluster"]
+
+
+def _elect(run, node_id):
+    raft = run.world.nodes[node_id].raft
+    run.world.perform(node_id, lambda node: node.engine.call(lambda: raft.hup(transfer=True)))
+    assert run.wait(1000.0, raft.is_leader)
+
+
+def _repeat_without_a_majority(run, at):
+    """Begin a change, and ask for it again once leader 1 has lost the new voter."""
+    done(run, 1, kind=Change.BEGIN, voters=[1, 4], addrs={4: "host4"})
+    run.cut |= apart([1], [4])
+    answer = ask(run.world, at, 30.0, member_change=Change(kind=Change.BEGIN, voters=[1, 4]))
+    assert not run.wait(50.0, answer.has_come)
+    return answer
+
+
+@pytest.mark.parametrize("at", [1, 3])
+@pytest.mark.parametrize("delay_ms", [3.0, 20.0], ids=["during an attempt", "between attempts"])
+def test_an_abort_ends_a_request_that_its_node_would_repeat(cluster, at, delay_ms):
+    run = cluster()
+    answer = _repeat_without_a_majority(run, at)
+    _elect(run, 2)
+    assert not run.wait(delay_ms, answer.has_come)
+    done(run, at, kind=Change.ABORT)
+    heal(run)
+    assert run.wait(30_000.0, answer.has_come)
+    assert not run.world.checker.conf.joint
+    assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.UNKNOWN)
+
+
+def test_a_refused_abort_does_not_end_a_request_that_its_node_repeats(cluster):
+    run = cluster()
+    answer = _repeat_without_a_majority(run, 3)
+    _elect(run, 2)
+    assert change(run, 3, kind=Change.ABORT, expect_config=1).error.code == Code.PRECONDITION
+    assert run.wait(30_000.0, answer.has_come)
+    assert answer.error is None
+
+
+def test_an_abort_ends_a_relayed_request_that_its_client_would_repeat(cluster):
+    run = cluster()
+    answer = _repeat_without_a_majority(run, 3)
+    _elect(run, 2)
+    run.cut |= apart([1], [2])
+    assert run.wait(1000.0, lambda: run.world.nodes[3].raft.leader_id == 2)
+    run.cut.add((3, 1))
+    done(run, 3, kind=Change.ABORT)
+    assert run.wait(30_000.0, answer.has_come)
+    assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.UNKNOWN)
+
+
+@pytest.mark.parametrize("at", [1, 3])
+def test_an_abort_ends_a_promotion_that_waits_for_its_learner(cluster, at):
+    run = cluster()
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    run.cut |= apart([1], [4])
+    answer = ask(run.world, at, 30.0, member_change=Change(kind=Change.PROMOTE, id=4))
+    assert not run.wait(20.0, answer.has_come)
+    assert change(run, 1, kind=Change.ABORT).error.code == Code.NOT_JOINT
+    _elect(run, 2)
+    heal(run)
+    assert run.wait(30_000.0, answer.has_come)
+    assert run.world.checker.conf.quorums()[0] == {1, 2, 3}
+    assert answer.error.code == Code.CANCELLED
+
+
+def test_an_abort_ends_a_change_that_waits_for_the_entry_of_an_address(cluster, monkeypatch):
+    run = cluster()
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    done(run, 1, kind=Change.SET_ADDR, id=4, addr="host9", unsafe=True)
+    first = run.world.nodes[1].raft
+    step, last = type(first).step, first.raft_log.last_index()
+
+    def step_without_new_entries(raft, message, *rest):
+        if message.from_ != 1 or message.msg_type != MsgAppend:
+            step(raft, message, *rest)
+
+    monkeypatch.setattr(type(first), "step", step_without_new_entries)
+    request = Change(kind=Change.CHANGE, voters=[1, 2, 3, 4], addrs={4: "host4"})
+    answer = ask(run.world, 1, 30.0, member_change=request)
+    assert run.wait(3000.0, lambda: first.raft_log.last_index() > last)
+    assert change(run, 1, kind=Change.ABORT).error.code == Code.NOT_JOINT
+    _elect(run, 2)
+    # If it catches up by entries, node 1 proposes the address again, and its check goes on.
+    run.world.perform(1, lambda node: node.engine.proposals.fail_covered_by_snapshot(first.term))
+    assert run.wait(30_000.0, answer.has_come)
+    assert run.world.checker.conf.quorums()[0] == {1, 2, 3}
+    assert answer.error.code == Code.CANCELLED
