@@ -74,6 +74,9 @@ class OperatorRun(HandicappedRun):
 
     def careful_round(self):
         rng, world = self.rng, self.world
+        if self._is_changing():
+            # The faults below would follow that command, perhaps between a roll call and its step.
+            self.wait(1000 * _COMMAND_SECONDS, lambda: not self._is_changing())
         first = len(world.nodes) + 1
         newcomers = list(range(first, first + rng.choice((0, 1, 1, 3, 3))))
         for node_id in newcomers:
@@ -108,6 +111,11 @@ class OperatorRun(HandicappedRun):
             self._lose_majority()
         self._check_advice()
         self._tidy_up()
+
+    def _is_changing(self):
+        """Return whether the leader is still carrying out the command of an earlier round."""
+        leader = self.world.leader()
+        return leader is not None and bool(leader.planned.request or leader.raft.prs.auto_leave)
 
     def _lose_majority(self):
         """Stop the old or the new voters from committing: the advice differs between the two."""
