@@ -3,15 +3,23 @@
 import pytest
 
 from tests.objects.changes.cluster import Cluster, Refused
-from tests.objects.changes.older_defaults import release, roll, trials
+from tests.objects.changes.older_defaults import nested_trials, quick_trials, release, roll
 
 pytestmark = pytest.mark.usefixtures("declared")
 
 
 @pytest.mark.parametrize(
-    ("run", "form"), [pytest.param(*trial, id=name) for name, *trial in trials()]
+    ("run", "form"), [pytest.param(*trial, id=name) for name, *trial in quick_trials()]
 )
 def test_a_release_must_read_the_defaults_of_older_values(run, form):
+    run(*form)
+
+
+@pytest.mark.sample(16)
+@pytest.mark.parametrize(
+    ("run", "form"), [pytest.param(*trial, id=name) for name, *trial in nested_trials()]
+)
+def test_a_default_is_recorded_with_the_fields_of_a_row(run, form):
     run(*form)
 
 

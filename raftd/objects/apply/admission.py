@@ -9,6 +9,7 @@ from functools import lru_cache
 from itertools import chain, islice
 from typing import Any, Final
 
+from raftd.objects.apply.common_defaults import CommonDefaults
 from raftd.objects.apply.former_defaults import FormerDefaults
 from raftd.objects.apply.inspection import (
     Inspection,
@@ -101,6 +102,7 @@ class _Admission(Inspection):
         own = own_schemas(self._state, self._recorded)
         defaults = FormerDefaults(self._state, self._recorded, self._tables, self._reader)
         yield defaults.cycle(own)  # First, since the other checks decode values.
+        common = CommonDefaults(own, self._recorded)
         for name, schema in self._recorded.items():
             if name not in own and name in declared:
                 yield (
@@ -117,7 +119,7 @@ class _Admission(Inspection):
             yield from self._returning(name, schema, own[name])
             for key, part in schema.parts.items():
                 default = own[name].parts.get(key, part).default
-                if default and part.default not in (None, default):
+                if default and part.default not in (None, default, common.text(default)):
                     yield self._default_in_new_value(name, key, default)
                 if key not in own[name].parts and not part.is_retired:
                     yield self._missing_part(name, schema, key)

@@ -14,6 +14,7 @@ from functools import lru_cache
 from itertools import pairwise, permutations
 from typing import Any, Final
 
+from raftd.objects.apply.common_defaults import candidates
 from raftd.objects.format import classes, log, schemas
 from raftd.objects.format.calls import Command
 from raftd.objects.format.codec import TAG, decode_given, own_schema, parse_text, text_of
@@ -174,7 +175,7 @@ def next_command(
     each = [announced(member) for member in members]
     changed = []
     for name in sorted({*state.schemas, *(name for member in each for name in member)}):
-        having = _oldest_first(name, each, state.schemas)
+        having = candidates(name, each, state.schemas)
         if (schema := schemas.successor(name, state.schemas.get(name), having)) is None:
             if name not in state.schemas:
                 conflicts = (schemas.conflict(name, *pair) for pair in permutations(having, 2))
@@ -189,28 +190,6 @@ def next_command(
     # Large enums come last, because calls are less likely to wait for them.
     changed.sort(key=lambda pair: len(pair[1]))
     return record_command(schemas=dict(next(chunks(changed, entry_bytes)))) if changed else None
-
-
-def _oldest_first(
-    name: str, members: list[dict[str, Schema]], recorded: Mapping[str, Schema]
-) -> list[Schema]:
-    """Return the members' schemas of a class; the first gives new fields their default.
-
-    In a later release, the instances in that default may have parts that the others lack.
-    """
-    having = [own for own in members if name in own]
-    defaults = "".join(
-        own[name].parts[key].default or ""
-        for own in having
-        for key in own[name].parts.keys() - recorded.get(name, own[name]).parts.keys()
-    ).encode()
-    inner = [each for each in recorded if row_filter(each)(defaults)] if defaults else []
-
-    def changes(own: dict[str, Schema]) -> tuple[int, int]:
-        both = [(own[k].parts.keys(), recorded[k].parts.keys()) for k in inner if k in own]
-        return sum(len(new - old) for new, old in both), sum(len(old - new) for new, old in both)
-
-    return [own[name] for own in sorted(having, key=changes)]
 
 
 def _lost_default(state: State, name: str, schema: Schema) -> str:

@@ -3,7 +3,7 @@
 The oracle: that release is refused if, and only if, the value has the default.
 """
 
-from itertools import product
+from itertools import count, product
 from random import Random
 
 from tests.objects.changes.cluster import Cluster, Program, Refused, Wrong
@@ -133,8 +133,80 @@ _UNSTORED = (
     "if RELEASE > 1: part: object = {} if RELEASE == 5 else None",
 )
 
+_NESTED = """
+import dataclasses, enum, typing, pydantic, raftd
+
+def made(factory): return dataclasses.field(default_factory=factory)
+def frozen(kind): return raftd.storable(dataclasses.dataclass(frozen=True)(kind))
+Kind = raftd.storable(enum.Enum("Kind", {{6: "A", 7: "A B C"}}.get(RELEASE, "A B")))
+if RELEASE == 5: Sort = raftd.storable(enum.Enum("Sort", "A"))
+{head}
+    id: int = 0
+    {inner}
+
+if RELEASE > 3 or not {is_new}:
+    @frozen
+    class Middle:
+        part: object = {default}
+
+    @frozen
+    class Outer:
+        id: int
+        if RELEASE > 3: part: object = {outer}
+
+class Root(raftd.Replicated):
+    def __init__(self): self.seen = raftd.ReplicatedSet()
+    @raftd.replicated
+    def make(self, id):
+        self.seen.add(Outer(id))
+        return len(self.seen) == id + 1 and all(Outer(n) in self.seen for n in range(id))
+"""
+_HEADS = (
+    "@frozen\nclass Inner:",
+    "@raftd.storable\nclass Inner(pydantic.BaseModel, frozen=True):",
+)
+_INNER_FIELDS = (
+    "if RELEASE == 5: new: object = 1",
+    "if RELEASE == 5: new: object = made(lambda: ('é',))",
+    "if RELEASE == 5: new: object = made(lambda: Sort.A)",
+    "if RELEASE == 5: new: int = made(lambda: 1)\n    if RELEASE == 4: old: int = made(lambda: 2)",
+    "if RELEASE < 3: old: int = RELEASE",
+    "if RELEASE < 5: old: int = min(RELEASE, 2)",
+)
+# A later release, and a default that only one of it and release 4 can read.
+_RIVALS = (
+    (5, "Sort.A if RELEASE == 5 else None"),
+    (5, "Inner(new=2) if RELEASE == 5 else Inner()"),
+    (6, "Kind.A if RELEASE == 6 else Kind.B"),
+    (7, "Kind.C if RELEASE == 7 else Kind.B"),
+)
+
+
+def nested_trials():
+    defaults = "Inner()", "made(lambda: (1, frozenset([Inner()])))", "Middle()", "made(Middle)"
+    for head, inner, outer, is_new in product(_HEADS, _INNER_FIELDS, defaults, (False, True)):
+        if "Middle" in outer and "RELEASE < 5" in inner:
+            continue  # It counts as a changed default inside a new field.
+        source = _NESTED.format(
+            head=head, inner=inner, default="Inner()", outer=outer, is_new=is_new
+        )
+        for releases in (5, 4, 4), (4, 5, 5), (5, 5, 5):
+            name = f"{head!r} has {inner!r} in {outer}; new holder: {is_new}; releases {releases}."
+            yield name, run_nested, (source, releases, is_new)
+
 
 def trials():
+    yield from nested_trials()
+    yield from quick_trials()
+
+
+def quick_trials():
+    for (later, outer), step in product(_RIVALS, (1, -1)):
+        source = _NESTED.format(
+            head=_HEADS[0], inner=_INNER_FIELDS[0], default=None, outer=outer, is_new=False
+        )
+        releases = (later, 4, 4)[::step]
+        yield f"Releases {releases} add {outer}.", run_nested, (source, releases, True, False)
     for each in product(_UNSTORED, ("make()", "(1, make())"), (False, True)):
         yield "New hooks meet '{}' with {}; random: {}.".format(*each), run_hooks, each
     for each in product(_SKIPS, _FORMS, range(3)):
@@ -228,6 +300,22 @@ def run_skip(change, form, early):
         raise Wrong(f"a value has changed: {shown}")
     roll(cluster, sources[1])
     cluster.call(node, "use")
+
+
+def run_nested(source, releases, calls_wait, finishes=True):
+    """The members agree, each can restart, and a set finds its items throughout."""
+    cluster, ids = Cluster("RELEASE = 1" + source), count()
+    for number in 2, 3:
+        roll(cluster, f"RELEASE = {number}{source}")
+    for step, number in enumerate(releases * 2 + (5, 5, 5) * finishes):
+        node = cluster.nodes[step % 3]
+        try:
+            node.start(Program(f"RELEASE = {number}{source}"), node.checkpoint())
+        except Refused as error:
+            raise Wrong(f"refused: {error}") from None
+        cluster.prepare(node)
+        if (step >= 2 or not calls_wait) and not cluster.call(node, "make", next(ids)):
+            raise Wrong("a set misses its item")
 
 
 def run_hooks(field, default, is_random):

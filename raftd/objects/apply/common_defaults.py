@@ -1,0 +1,119 @@
+"""Gives announced defaults the form in which they are recorded: that of a row written now.
+
+A member announces an instance in a default with the fields of its own class. A row lacks a field
+that is not recorded and has its default, and has the recorded fields that the class lacks.
+"""
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from raftd.objects.apply.inspection import parts_in, walk
+from raftd.objects.format.classes import FIELDS_SET
+from raftd.objects.format.codec import TAG, defaults_part, dump
+from raftd.objects.format.instances import tried
+from raftd.objects.format.schemas import RECORDS, Part, Schema, has_class
+
+_Schemas = Mapping[str, Schema]
+
+
+def candidates(name: str, members: Sequence[_Schemas], recorded: _Schemas) -> list[Schema]:
+    """Return the members' schemas of a class; the first gives new fields their default."""
+    having = [own for own in members if name in own]
+    found = [CommonDefaults(own, recorded, members).schema(name) for own in having]
+    if name in recorded and found:
+        new = set.intersection(*({*each.parts} for each in found)) - recorded[name].parts.keys()
+        found.sort(key=lambda each: sum(_is_foreign(each.parts[k].default, having) for k in new))
+    return found
+
+
+def _is_foreign(default: str | None, members: Sequence[_Schemas]) -> bool:
+    """Return whether a default needs a class, or a part of one, that only some members have."""
+    for stored, _ in walk(json.loads(str(default)), None, False) if has_class(default) else ():
+        found = [own[stored.name] for own in members if stored.name in own]
+        for schema in found:
+            used = stored.data if schema.family in RECORDS else parts_in(stored, schema)
+            lacked = (k in schema.parts and k not in each.parts for k in used for each in found)
+            if len(found) < len(members) or any(lacked):
+                return True
+    return False
+
+
+class CommonDefaults:
+    """Converts the defaults of one member, without running any code of the program.
+
+    Args:
+        members: The schemas of all members, if their common fields are about to be recorded.
+    """
+
+    def __init__(self, own: _Schemas, recorded: _Schemas, members: Sequence[_Schemas] = ()) -> None:
+        self._own, self._recorded, self._members = own, recorded, members
+
+    def schema(self, name: str) -> Schema:
+        schema = self._own[name]
+        if schema.family not in RECORDS:
+            return schema
+        return replace(schema, parts={k: self._part(v) for k, v in schema.parts.items()}, cache={})
+
+    def _part(self, part: Part) -> Part:
+        first = tried(self._first, part.first) or part.first  # Any client can record a default.
+        part = part._replace(first=first, written=self.text(part.written))
+        if part.is_fixed:  # Its member would be refused with any other text.
+            return part
+        return part._replace(
+            default=self.text(part.default), unvalidated=self.text(part.unvalidated)
+        )
+
+    def text(self, default: str | None) -> str | None:
+        """Return a default without the unrecorded fields that have their own default."""
+        return _text(self._reduced(json.loads(str(default)))) if has_class(default) else default
+
+    def _reduced(self, found: Any) -> Any:
+        match found:
+            case {"$raftd": ["class", [str(name), dict(data), *rest]]}:
+                both = data, json.loads(rest[0][TAG][1]) if rest else {}
+                gone = {k for each in both for k in each if self._is_omitted(name, k, each[k])}
+                data, apart = (
+                    self._reduced({k: each[k] for k in each if k not in gone}) for each in both
+                )
+                if gone and FIELDS_SET in data:
+                    data[FIELDS_SET] = [key for key in data[FIELDS_SET] if key not in gone]
+                rest = [defaults_part(_text(apart))] if apart else []
+                return {**found, TAG: ["class", [name, data, *rest]]}
+            case dict():
+                return {key: self._reduced(each) for key, each in found.items()}
+            case list():
+                return list(map(self._reduced, found))
+        return found
+
+    def _is_omitted(self, name: str, key: str, value: Any) -> bool:
+        own, schema = self._own.get(name), self._recorded.get(name)
+        if own is None or schema is None or key in schema.parts or key not in own.parts:
+            return False
+        is_due = {key in each[name].parts for each in self._members if name in each} == {True}
+        return not is_due and _text(value) == own.parts[key].default
+
+    def _first(self, default: str | None) -> str | None:
+        """It is read like an older row, where a missing field would have its first default."""
+        return _text(self._filled(self.text(default))) if has_class(default) else default
+
+    def _filled(self, text: str | None, within: tuple[tuple[str, str], ...] = ()) -> Any:
+        def fill(found: dict[str, Any]) -> dict[str, Any]:
+            match found.get(TAG):
+                case ["defaults", str(apart)]:
+                    return defaults_part(_text(self._filled(apart, within)))
+                case ["class", [name, dict(data), *rest]] if schema := self._recorded.get(name):
+                    given = data | (json.loads(rest[0][TAG][1]) if rest else {})
+                    for key, part in schema.for_new_instances.parts.items():
+                        if key not in given and (name, key) not in within:
+                            value = self._filled(part.first, (*within, (name, key)))
+                            if _text(value) != (schema.parts[key].first or "null"):
+                                data[key] = value
+            return found
+
+        return json.loads(text or "null", object_hook=fill)
+
+
+def _text(found: Any) -> str:
+    return dump(found, utf8=False).decode()
