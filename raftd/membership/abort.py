@@ -5,6 +5,8 @@ change can follow the answer.
 """
 
 import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from raft.eraftpb import ConfState, MsgTimeoutNow
@@ -34,6 +36,16 @@ class Abort:
         self._planned = planned
         self._outcomes = outcomes
         self.count = self.accepted = 0
+        self._checks = 0
+
+    @contextmanager
+    def checking(self) -> Iterator[None]:
+        """Note that the ``with`` block checks a request that an abort would end."""
+        self._checks += 1
+        try:
+            yield
+        finally:
+            self._checks -= 1
 
     def require_none_since(self, count: int) -> None:
         """Refuse a request for a change that an abort has overtaken; ``count`` is of its arrival.
@@ -47,6 +59,7 @@ class Abort:
         """Roll back the joint configuration, and cancel the planned change."""
         node = self._node
         self.count += 1
+        ends_checks = self._checks > 0
         # A checked request waits for its entry during a handover, or while a batch grows.
         node.proposals.withdraw(lambda command: command.plan_change.request, _overtaken())
 
@@ -75,6 +88,9 @@ class Abort:
                     Code.NOT_LEADER, f"node {node.id} is outvoted, and is handing over"
                 )
             if before.voters_outgoing or plan is None or self._planned.is_complete():
+                if ends_checks and not (before.voters_outgoing or node.cluster.outvoted_at):
+                    # If their answers are lost, only an entry tells the next leader of this abort.
+                    await self._planned.record(None, deadline - node.loop.time())
                 reply = self._outcomes.preview_end(request, require_joint(request, before))
             else:
                 check_expected_config(request, before)

@@ -5,7 +5,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -115,6 +115,12 @@ class Membership:
         deadline = asyncio.get_running_loop().time() + seconds
         if request.kind == Kind.ABORT:
             return await self.abort.as_leader(request, deadline)
+        with nullcontext() if request.kind == Kind.SET_ADDR else self.abort.checking():
+            return await self._check_and_record(request, deadline)
+
+    async def _check_and_record(
+        self, request: MemberChangeRequest, deadline: float
+    ) -> MemberChangeReply:
         repeats = self.checks.repeats_change(request)
         arrival = _Arrival(
             self._node.leading_term,
@@ -270,6 +276,8 @@ class Membership:
                 reply = self.outcomes.preview_end(request, before)
                 reply.index = before.config_index
                 return reply
+            if not self.planned.is_begun(request, self._node.raft.prs.to_conf_state()):
+                self._require_not_overtaken(arrival)  # It may have been rolled back meanwhile.
             return self.checks.reply_to_begun(request, before)
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
@@ -302,7 +310,7 @@ class Membership:
             for node_id, address in moved.items():
                 await self._addresses.replicate(request, node_id, address, deadline)
         except AdminError as error:
-            # An abort that has found no change leaves no entry for the next leader to see.
+            # The abort may have left no entry for the next leader to see.
             if self.abort.count != arrival.aborts:
                 raise may_go_on() from error
             raise

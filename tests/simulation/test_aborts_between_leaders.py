@@ -2,7 +2,7 @@
 
 import pytest
 
-from raft.eraftpb import MsgAppend
+from raft.eraftpb import ConfState, MsgAppend
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
@@ -17,9 +17,16 @@ def _elect(run, node_id):
     assert run.wait(1000.0, raft.is_leader)
 
 
+def _until_applied(run, node_id):
+    """A node that lags has its repeated requests cancelled even without an abort."""
+    first, log = (run.world.nodes[k].raft.raft_log for k in (1, node_id))
+    assert run.wait(1000.0, lambda: log.applied == first.last_index())
+
+
 def _repeat_without_a_majority(run, at):
     """Begin a change, and ask for it again once leader 1 has lost the new voter."""
     done(run, 1, kind=Change.BEGIN, voters=[1, 4], addrs={4: "host4"})
+    _until_applied(run, at)
     run.cut |= apart([1], [4])
     answer = ask(run.world, at, 30.0, member_change=Change(kind=Change.BEGIN, voters=[1, 4]))
     assert not run.wait(50.0, answer.has_come)
@@ -49,7 +56,8 @@ def test_a_refused_abort_does_not_end_a_request_that_its_node_repeats(cluster):
     assert answer.error is None
 
 
-def test_an_abort_ends_a_relayed_request_that_its_client_would_repeat(cluster):
+@pytest.mark.parametrize("leaves", [False, True], ids=["here", "at another member"])
+def test_an_abort_ends_a_relayed_request_that_its_client_would_repeat(cluster, leaves):
     run = cluster()
     answer = _repeat_without_a_majority(run, 3)
     _elect(run, 2)
@@ -57,6 +65,9 @@ def test_an_abort_ends_a_relayed_request_that_its_client_would_repeat(cluster):
     assert run.wait(1000.0, lambda: run.world.nodes[3].raft.leader_id == 2)
     run.cut.add((3, 1))
     done(run, 3, kind=Change.ABORT)
+    if leaves:
+        later = ConfState(voters=[1, 2], config_index=100)
+        run.world.perform(3, lambda node: node.engine.turned_away(later))
     assert run.wait(30_000.0, answer.has_come)
     assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.UNKNOWN)
 
@@ -65,6 +76,7 @@ def test_an_abort_ends_a_relayed_request_that_its_client_would_repeat(cluster):
 def test_an_abort_ends_a_promotion_that_waits_for_its_learner(cluster, at):
     run = cluster()
     done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    _until_applied(run, at)
     run.cut |= apart([1], [4])
     answer = ask(run.world, at, 30.0, member_change=Change(kind=Change.PROMOTE, id=4))
     assert not run.wait(20.0, answer.has_come)
@@ -91,10 +103,52 @@ def test_an_abort_ends_a_change_that_waits_for_the_entry_of_an_address(cluster, 
     request = Change(kind=Change.CHANGE, voters=[1, 2, 3, 4], addrs={4: "host4"})
     answer = ask(run.world, 1, 30.0, member_change=request)
     assert run.wait(3000.0, lambda: first.raft_log.last_index() > last)
-    assert change(run, 1, kind=Change.ABORT).error.code == Code.NOT_JOINT
+    assert change(run, 1, 0.05, kind=Change.ABORT).error.code == Code.TIMEOUT_UNKNOWN
     _elect(run, 2)
     # If it catches up by entries, node 1 proposes the address again, and its check goes on.
     run.world.perform(1, lambda node: node.engine.proposals.fail_covered_by_snapshot(first.term))
     assert run.wait(30_000.0, answer.has_come)
     assert run.world.checker.conf.quorums()[0] == {1, 2, 3}
+    assert answer.error.code == Code.CANCELLED
+
+
+@pytest.mark.parametrize(
+    "asked",
+    [Change(kind=Change.PROMOTE, id=4), Change(kind=Change.REPLACE, id=2, new_id=5, addr="host5")],
+    ids=["a learner", "a probe"],
+)
+def test_an_abort_that_finds_no_change_outlasts_the_leader_that_waits_for(cluster, asked):
+    run = cluster()
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    _until_applied(run, 3)
+    run.cut |= apart([1], [4])
+    run.world.probe_seconds = 0.5
+    answer = ask(run.world, 3, 30.0, member_change=asked)
+    assert not run.wait(20.0, answer.has_come)
+    assert change(run, 1, kind=Change.ABORT).error.code == Code.NOT_JOINT
+    run.kill(1)
+    assert run.wait(31_000.0, answer.has_come)
+    assert run.world.checker.conf.quorums()[0] == {1, 2, 3}
+    assert answer.error.code == Code.CANCELLED
+
+
+def test_an_abort_that_ends_nothing_appends_nothing(cluster):
+    run = cluster()
+    assert change(run, 1, kind=Change.PROMOTE, id=4).error.code == Code.UNKNOWN_MEMBER
+    log = run.world.nodes[1].raft.raft_log
+    last = log.last_index()
+    assert change(run, 1, kind=Change.ABORT).error.code == Code.NOT_JOINT
+    assert log.last_index() == last
+
+
+def test_an_abort_ends_a_repeated_begin_that_corrects_an_address(cluster):
+    run = cluster()
+    begin = {"kind": Change.BEGIN, "voters": [1, 4], "addrs": {4: "host4"}}
+    done(run, 1, **begin)
+    done(run, 1, kind=Change.SET_ADDR, id=4, addr="host9", unsafe=True)
+    run.world.probe_seconds = 1.0
+    answer = ask(run.world, 1, 30.0, member_change=Change(**begin))
+    assert not run.wait(50.0, answer.has_come)
+    done(run, 1, kind=Change.ABORT)
+    assert run.wait(30_000.0, answer.has_come)
     assert answer.error.code == Code.CANCELLED

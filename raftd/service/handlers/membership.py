@@ -52,7 +52,8 @@ def _is_by_view(error: AdminError) -> bool:
 
 def _invites_retry(error: AdminError) -> bool:
     """Return whether a client or a member may send the request again as a new one."""
-    return error.retryable and error.outcome is Outcome.NOT_APPLIED
+    may_succeed = error.retryable or error.code in (Code.NOT_MEMBER, Code.OUTVOTED)  # Elsewhere.
+    return may_succeed and error.outcome is Outcome.NOT_APPLIED
 
 
 async def _with_admin_errors(attempt: Awaitable[pb.MemberChangeReply]) -> pb.MemberChangeReply:
@@ -149,6 +150,7 @@ class MembershipService(HandlerGroup):
                     # No later leader takes this node's requests.
                     if lost or error.outcome is Outcome.UNKNOWN:
                         raise removed_meanwhile(node.id) from error
+                    self._require_no_abort(change, aborts)
                     raise self._view.not_member_error() from error
                 final = error.code not in _LEADER_GONE or not error.retryable
                 if final or request.no_forward or left <= 0:
