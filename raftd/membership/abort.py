@@ -10,7 +10,9 @@ from contextlib import contextmanager
 from typing import Final
 
 from raft.eraftpb import ConfState, MsgTimeoutNow
+from raftd.consensus.context import Timer
 from raftd.consensus.loop import RaftLoop
+from raftd.consensus.pending import HOLD_ELECTIONS
 from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
@@ -90,7 +92,7 @@ class Abort:
             if before.voters_outgoing or plan is None or self._planned.is_complete():
                 if ends_checks and not (before.voters_outgoing or node.cluster.outvoted_at):
                     # If their answers are lost, only an entry tells the next leader of this abort.
-                    await self._planned.record(None, deadline - node.loop.time())
+                    await self._record_empty_plan(deadline)
                 reply = self._outcomes.preview_end(request, require_joint(request, before))
             else:
                 check_expected_config(request, before)
@@ -141,6 +143,33 @@ class Abort:
                     error.outcome = Outcome.UNKNOWN
                 raise
         return self._outcomes.with_current_state(reply)
+
+    async def _record_empty_plan(self, deadline: float) -> None:
+        """Record an abort that has found no change; give up if this node is left without a leader.
+
+        It may never hear of the successor, at which the member that was asked can repeat the abort.
+        """
+        node, limit = self._node, asyncio.timeout(None)
+        patience = HOLD_ELECTIONS * node.election_timeout
+        timer: Timer
+
+        def check() -> None:
+            nonlocal timer
+            if node.cluster.leader:
+                timer = node.loop.call_at(node.loop.time() + patience, check)
+            else:
+                limit.reschedule(node.loop.time())
+
+        timer = node.loop.call_at(node.loop.time() + patience, check)
+        try:
+            async with limit:
+                await self._planned.record(None, deadline - node.loop.time())
+        except TimeoutError:
+            if limit.expired():
+                raise self._leadership_lost() from None
+            raise
+        finally:
+            timer.cancel()
 
     async def _leave_joint(self, before: ConfState, deadline: float) -> None:
         """Return when the old voters decide alone again."""

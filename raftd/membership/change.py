@@ -269,8 +269,8 @@ class Membership:
                 if not self.planned.is_current():
                     return None
                 self.checks.require_lasting(request, before)
-            for node_id, address in (await self._addresses.verify(request, known)).items():
-                await self._addresses.replicate(request, node_id, address, deadline)
+            moved = await self._addresses.verify(request, known)
+            await self._correct_addresses(request, moved, deadline, arrival)
             if continues:
                 self._require_not_overtaken(arrival)
                 reply = self.outcomes.preview_end(request, before)
@@ -306,14 +306,7 @@ class Membership:
         reply = self.checks.preview(request, before, target, self.checks.facts(probed, unreachable))
         reply.addrs.update(addresses | moved)
         # Only now, so that a refused request changes nothing.
-        try:
-            for node_id, address in moved.items():
-                await self._addresses.replicate(request, node_id, address, deadline)
-        except AdminError as error:
-            # The abort may have left no entry for the next leader to see.
-            if self.abort.count != arrival.aborts:
-                raise may_go_on() from error
-            raise
+        await self._correct_addresses(request, moved, deadline, arrival)
         # After the last wait, during which an abort may have come.
         self._require_not_overtaken(arrival)
         if self._has_moved_on(before, former_plan):
@@ -340,6 +333,24 @@ class Membership:
         reply.silent_learners.update(silent)
         reply.warnings.extend(learner_warnings(reply))
         return reply
+
+    async def _correct_addresses(
+        self,
+        request: MemberChangeRequest,
+        moved: dict[int, str],
+        deadline: float,
+        arrival: _Arrival,
+    ) -> None:
+        """Replicate the new addresses of members, but none after an abort or in a later term."""
+        for node_id, address in moved.items():
+            self._require_not_overtaken(arrival)
+            try:
+                await self._addresses.replicate(request, node_id, address, deadline)
+            except AdminError as error:
+                # The abort may have left no entry for the next leader to see.
+                if self.abort.count != arrival.aborts:
+                    raise may_go_on() from error
+                raise
 
     async def _roll_call(self, voters: frozenset[int], deadline: float) -> Facts:
         """Return the facts after a roll call. If another node leads by then, no voter counts."""

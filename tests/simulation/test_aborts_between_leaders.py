@@ -6,7 +6,7 @@ from raft.eraftpb import ConfState, MsgAppend
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
-from tests.simulation.test_combined import apart, change, cluster, done, heal
+from tests.simulation.test_combined import REPLACE, apart, change, cluster, done, heal
 
 __all__ = ["cluster"]
 
@@ -141,14 +141,49 @@ def test_an_abort_that_ends_nothing_appends_nothing(cluster):
     assert log.last_index() == last
 
 
-def test_an_abort_ends_a_repeated_begin_that_corrects_an_address(cluster):
+def test_an_abort_that_finds_no_change_leaves_a_leader_that_hears_no_successor(cluster):
     run = cluster()
-    begin = {"kind": Change.BEGIN, "voters": [1, 4], "addrs": {4: "host4"}}
+    for learner in 4, 5:
+        done(run, 1, kind=Change.ADD_LEARNER, id=learner, addr=f"host{learner}")
+    _until_applied(run, 5)
+    run.cut |= apart([1], [4])
+    answer = ask(run.world, 5, 30.0, member_change=Change(kind=Change.PROMOTE, id=4))
+    assert not run.wait(20.0, answer.has_come)
+    run.sever({(2, 1), (3, 1)})
+    assert change(run, 5, kind=Change.ABORT).error.code == Code.NOT_JOINT
+    assert run.wait(30_000.0, answer.has_come)
+    assert answer.error.code == Code.CANCELLED
+
+
+def test_the_abort_of_a_plan_outlasts_the_loss_of_the_majority(cluster):
+    run = cluster()
+    run.fill(4)
+    done(run, 1, no_wait=True, **REPLACE)
+    first = run.world.nodes[1]
+    assert run.wait(3000.0, lambda: 4 in first.raft.prs.ids() and not first.raft.prs.auto_leave)
+    run.sever(apart([1], [2, 3]) | apart([2], [3]))
+    answer = ask(run.world, 1, 30.0, member_change=Change(kind=Change.ABORT))
+    assert not run.wait(10_000.0, answer.has_come)
+    heal(run)
+    assert run.wait(20_000.0, answer.has_come)
+    assert answer.error is None
+
+
+@pytest.mark.parametrize("forced", [False, True], ids=["of a learner", "of a dropped newcomer"])
+def test_an_abort_ends_a_repeated_begin_that_corrects_an_address(cluster, forced):
+    run = cluster()
+    begin = {"kind": Change.BEGIN, "voters": [1, 4], "addrs": {4: "host4"}, "unsafe": forced}
     done(run, 1, **begin)
     done(run, 1, kind=Change.SET_ADDR, id=4, addr="host9", unsafe=True)
-    run.world.probe_seconds = 1.0
+    run.world.probe_seconds = 3.0
     answer = ask(run.world, 1, 30.0, member_change=Change(**begin))
     assert not run.wait(50.0, answer.has_come)
     done(run, 1, kind=Change.ABORT)
+    # The leader finds the learner by itself; that entry is not the request's.
+    book = run.world.nodes[1].peers.book
+    assert run.wait(2000.0, lambda: book.replicated.get(4) != "host9")
+    log = run.world.nodes[1].raft.raft_log
+    last = log.last_index()
     assert run.wait(30_000.0, answer.has_come)
-    assert answer.error.code == Code.CANCELLED
+    assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
+    assert log.last_index() == last
