@@ -109,7 +109,10 @@ class CommonDefaults:
                         if key not in given and (name, key) not in within:
                             value = self._filled(part.first, (*within, (name, key)))
                             if _text(value) != (schema.parts[key].first or "null"):
-                                data[key] = value
+                                # A member without the class stores them in this order.
+                                found[TAG][1][1] = data = dict(
+                                    sorted([*data.items(), (key, value)])
+                                )
             return found
 
         return json.loads(text or "null", object_hook=fill)

@@ -181,6 +181,27 @@ _RIVALS = (
     (7, "Kind.C if RELEASE == 7 else Kind.B"),
 )
 
+_GONE = """
+import dataclasses, raftd
+
+def frozen(kind): return raftd.storable(dataclasses.dataclass(frozen=True)(kind))
+if RELEASE < 6:
+    @frozen
+    class Inner:
+        id: object = 0
+        if RELEASE < 3: {}: int = RELEASE
+
+@frozen
+class Outer:
+    id: int
+    if RELEASE == 4: part: object = {}
+
+class Root(raftd.Replicated):
+    def __init__(self): self.held = Outer(0)
+    @raftd.replicated
+    def change(self): self.held = dataclasses.replace(self.held, id=self.held.id + 1)
+"""
+
 
 def nested_trials():
     defaults = "Inner()", "made(lambda: (1, frozenset([Inner()])))", "Middle()", "made(Middle)"
@@ -201,6 +222,8 @@ def trials():
 
 
 def quick_trials():
+    for each in product(("age", "size"), ("Inner(1)", "Inner()", "(Inner(Inner(1)),)")):
+        yield "A class loses {}, is in the default {}, and goes.".format(*each), run_gone, each
     for (later, outer), step in product(_RIVALS, (1, -1)):
         source = _NESTED.format(
             head=_HEADS[0], inner=_INNER_FIELDS[0], default=None, outer=outer, is_new=False
@@ -316,6 +339,18 @@ def run_nested(source, releases, calls_wait, finishes=True):
         cluster.prepare(node)
         if (step >= 2 or not calls_wait) and not cluster.call(node, "make", next(ids)):
             raise Wrong("a set misses its item")
+
+
+def run_gone(field, default):
+    """A member without the class of a carried default writes the same row as the others."""
+    source = _GONE.format(field, default)
+    cluster = Cluster("RELEASE = 1" + source)
+    for number in range(2, 6):
+        roll(cluster, f"RELEASE = {number}{source}")
+    for node in cluster.nodes:
+        node.start(Program("RELEASE = 6" + source), node.checkpoint())
+        cluster.prepare(node)
+        cluster.call(node, "change")
 
 
 def run_hooks(field, default, is_random):
