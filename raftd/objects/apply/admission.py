@@ -119,7 +119,7 @@ class _Admission(Inspection):
             yield from self._returning(name, schema, own[name])
             for key, part in schema.parts.items():
                 default = own[name].parts.get(key, part).default
-                if default and part.default not in (None, default, common.text(default)):
+                if default and part.default and not common.is_unchanged(default, part.default):
                     yield self._default_in_new_value(name, key, default)
                 if key not in own[name].parts and not part.is_retired:
                     yield self._missing_part(name, schema, key)

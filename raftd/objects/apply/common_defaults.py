@@ -12,8 +12,10 @@ from typing import Any
 from raftd.objects.apply.inspection import parts_in, walk
 from raftd.objects.format.classes import FIELDS_SET
 from raftd.objects.format.codec import TAG, defaults_part, dump
+from raftd.objects.format.encoded import complete
+from raftd.objects.format.features import using_schemas
 from raftd.objects.format.instances import tried
-from raftd.objects.format.schemas import RECORDS, Part, Schema, has_class
+from raftd.objects.format.schemas import RECORDS, Part, Schema, for_new_instances, has_class
 
 _Schemas = Mapping[str, Schema]
 
@@ -64,6 +66,14 @@ class CommonDefaults:
         return part._replace(
             default=self.text(part.default), unvalidated=self.text(part.unvalidated)
         )
+
+    def is_unchanged(self, default: str, recorded: str) -> bool:
+        """Return whether a method gets the same value from both, whichever fields they name."""
+        if default == recorded:
+            return True
+        with using_schemas(for_new_instances(self._recorded)):
+            own = tried(complete, str(self.text(default)).encode())
+            return own is not None and own == tried(complete, recorded.encode())
 
     def text(self, default: str | None) -> str | None:
         """Return a default without the unrecorded fields that have their own default."""

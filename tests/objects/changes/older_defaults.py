@@ -206,8 +206,6 @@ class Root(raftd.Replicated):
 def nested_trials():
     defaults = "Inner()", "made(lambda: (1, frozenset([Inner()])))", "Middle()", "made(Middle)"
     for head, inner, outer, is_new in product(_HEADS, _INNER_FIELDS, defaults, (False, True)):
-        if "Middle" in outer and "RELEASE < 5" in inner:
-            continue  # It counts as a changed default inside a new field.
         source = _NESTED.format(
             head=head, inner=inner, default="Inner()", outer=outer, is_new=is_new
         )
@@ -222,6 +220,16 @@ def trials():
 
 
 def quick_trials():
+    for head, inner in product(_HEADS, (*_INNER_FIELDS[:2], _INNER_FIELDS[-1])):
+        source = _NESTED.format(
+            head=head, inner=inner, default="Inner()", outer="made(Middle)", is_new=False
+        )
+        releases = 5, 5, 5, 3, 3, 3
+        yield (
+            f"{head!r} with {inner!r} is rolled back.",
+            run_nested,
+            (source, releases, False, False),
+        )
     for each in product(("age", "size"), ("Inner(1)", "Inner()", "(Inner(Inner(1)),)")):
         yield "A class loses {}, is in the default {}, and goes.".format(*each), run_gone, each
     for (later, outer), step in product(_RIVALS, (1, -1)):
