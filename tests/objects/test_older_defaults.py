@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftd.objects.apply import common_defaults
 from tests.objects.changes.cluster import Cluster, Refused
 from tests.objects.changes.older_defaults import nested_trials, quick_trials, release, roll
 
@@ -21,6 +22,18 @@ def test_a_release_must_read_the_defaults_of_older_values(run, form):
 )
 def test_a_default_is_recorded_with_the_fields_of_a_row(run, form):
     run(*form)
+
+
+def test_a_default_is_not_converted_unless_a_class_in_it_changes(monkeypatch):
+    converted, dump = [], common_defaults.dump
+    monkeypatch.setattr(
+        common_defaults, "dump", lambda data, utf8: converted.append(data) or dump(data, utf8=utf8)
+    )
+    source = release("1", "Inner()")
+    cluster = Cluster(source)
+    roll(cluster, source.replace("class Outer:", "class Outer:\n    other: object = Inner()"))
+    roll(cluster, source)
+    assert not converted
 
 
 def test_no_schema_erases_a_default_inside_a_default():

@@ -5,8 +5,9 @@ that is not recorded and has its default, and has the recorded fields that the c
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from functools import lru_cache
 from typing import Any
 
 from raftd.objects.apply.inspection import parts_in, walk
@@ -20,14 +21,20 @@ from raftd.objects.format.schemas import RECORDS, Part, Schema, for_new_instance
 _Schemas = Mapping[str, Schema]
 
 
-def candidates(name: str, members: Sequence[_Schemas], recorded: _Schemas) -> list[Schema]:
-    """Return the members' schemas of a class; the first gives new fields their default."""
-    having = [own for own in members if name in own]
-    found = [CommonDefaults(own, recorded, members).schema(name) for own in having]
-    if name in recorded and found:
-        new = set.intersection(*({*each.parts} for each in found)) - recorded[name].parts.keys()
-        found.sort(key=lambda each: sum(_is_foreign(each.parts[k].default, having) for k in new))
-    return found
+def candidates(members: Sequence[_Schemas], recorded: _Schemas) -> dict[str, list[Schema]]:
+    """Return the members' schemas of each class; the first gives new fields their default."""
+    releases = [own for at, own in enumerate(members) if own not in members[:at]]
+    result: dict[str, list[Schema]] = {name: [] for name in recorded}
+    for own in releases:
+        common = CommonDefaults(own, recorded, releases)
+        for name in own:
+            result.setdefault(name, []).append(common.schema(name))
+    for name, schema in recorded.items():
+        if len(found := result[name]) > 1:
+            having = [own for own in releases if name in own]
+            new = set.intersection(*({*each.parts} for each in found)) - schema.parts.keys()
+            found.sort(key=lambda one: sum(_is_foreign(one.parts[k].default, having) for k in new))
+    return result
 
 
 def _is_foreign(default: str | None, members: Sequence[_Schemas]) -> bool:
@@ -50,17 +57,34 @@ class CommonDefaults:
     """
 
     def __init__(self, own: _Schemas, recorded: _Schemas, members: Sequence[_Schemas] = ()) -> None:
-        self._own, self._recorded, self._members = own, recorded, members
+        self._own, self._recorded = own, recorded
+        # The defaults of the fields that stay unrecorded, by class.
+        self._omitted: dict[str, dict[str, str | None]] = {}
+        self._shrunk: set[str] = set()  # The classes that lack a recorded field.
+        for name in (name for name in recorded if name in own and own[name].family in RECORDS):
+            parts, known = own[name].parts, recorded[name].parts
+            for key in parts.keys() - known.keys():
+                if {key in each[name].parts for each in members if name in each} != {True}:
+                    self._omitted.setdefault(name, {})[key] = parts[key].default
+            if known.keys() - parts.keys():
+                self._shrunk.add(name)
 
     def schema(self, name: str) -> Schema:
         schema = self._own[name]
-        if schema.family not in RECORDS:
+        if schema.family not in RECORDS or not (self._omitted or self._shrunk):
             return schema
-        return replace(schema, parts={k: self._part(v) for k, v in schema.parts.items()}, cache={})
+        known = self._recorded[name].parts if name in self._recorded else {}
+        converted = {
+            key: self._part(part, is_new=key not in known)
+            for key, part in schema.parts.items()
+            if any(map(has_class, part.values()))
+        }
+        return replace(schema, parts=schema.parts | converted, cache={})
 
-    def _part(self, part: Part) -> Part:
-        first = tried(self._first, part.first) or part.first  # Any client can record a default.
-        part = part._replace(first=first, written=self.text(part.written))
+    def _part(self, part: Part, *, is_new: bool) -> Part:
+        if is_new:
+            first = tried(self._first, part.first) or part.first  # Any client can record a default.
+            part = part._replace(first=first, written=self.text(part.written))
         if part.is_fixed:  # Its member would be refused with any other text.
             return part
         return part._replace(
@@ -77,7 +101,9 @@ class CommonDefaults:
 
     def text(self, default: str | None) -> str | None:
         """Return a default without the unrecorded fields that have their own default."""
-        return _text(self._reduced(json.loads(str(default)))) if has_class(default) else default
+        if not _contains(default, self._omitted):
+            return default
+        return _text(self._reduced(json.loads(str(default))))
 
     def _reduced(self, found: Any) -> Any:
         match found:
@@ -98,15 +124,12 @@ class CommonDefaults:
         return found
 
     def _is_omitted(self, name: str, key: str, value: Any) -> bool:
-        own, schema = self._own.get(name), self._recorded.get(name)
-        if own is None or schema is None or key in schema.parts or key not in own.parts:
-            return False
-        is_due = {key in each[name].parts for each in self._members if name in each} == {True}
-        return not is_due and _text(value) == own.parts[key].default
+        return key in self._omitted.get(name, ()) and _text(value) == self._omitted[name][key]
 
     def _first(self, default: str | None) -> str | None:
         """It is read like an older row, where a missing field would have its first default."""
-        return _text(self._filled(self.text(default))) if has_class(default) else default
+        text = self.text(default)
+        return _text(self._filled(text)) if _contains(text, self._shrunk) else text
 
     def _filled(self, text: str | None, within: tuple[tuple[str, str], ...] = ()) -> Any:
         def fill(found: dict[str, Any]) -> dict[str, Any]:
@@ -126,6 +149,16 @@ class CommonDefaults:
             return found
 
         return json.loads(text or "null", object_hook=fill)
+
+
+def _contains(default: str | None, names: Collection[str]) -> bool:
+    """Return whether it has one of these classes; converting all would hold up the leader."""
+    return bool(names) and has_class(default) and any(k in names for k in _classes_in(default))
+
+
+@lru_cache(1024)
+def _classes_in(default: str) -> frozenset[str]:
+    return frozenset(stored.name for stored, _ in walk(json.loads(default), None, False))
 
 
 def _text(found: Any) -> str:

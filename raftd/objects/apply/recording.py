@@ -174,8 +174,7 @@ def next_command(
         return None  # Its classes might not fit those of the others.
     each = [announced(member) for member in members]
     changed = []
-    for name in sorted({*state.schemas, *(name for member in each for name in member)}):
-        having = candidates(name, each, state.schemas)
+    for name, having in sorted(candidates(each, state.schemas).items()):
         if (schema := schemas.successor(name, state.schemas.get(name), having)) is None:
             if name not in state.schemas:
                 conflicts = (schemas.conflict(name, *pair) for pair in permutations(having, 2))
