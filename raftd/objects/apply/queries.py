@@ -15,6 +15,7 @@ from raftd.objects.format.calls import (
     success_in_fragments,
 )
 from raftd.objects.format.codec import encode
+from raftd.objects.format.instances import as_unstored
 from raftd.objects.state.runner import ATTRIBUTE, find_read, listing_at, run_read
 from raftd.objects.state.state import State
 from raftd.state_machine.interface import CommandRefused
@@ -67,7 +68,8 @@ class Queries:
             chunk, is_last = answer.next_chunk()
             return CHUNK + b"\n" + chunk if is_last else self._keep(token, answer, chunk)
         try:
-            answer = _Answer(self._read(parse_command(request[1:], is_read=True)))
+            call = as_unstored(lambda: parse_command(request[1:], is_read=True))
+            answer = _Answer(self._read(call))
         except Exception as error:
             answer = _Answer(iter([failure(error, self._state.schemas_id)]))
         chunk, is_last = answer.next_chunk()

@@ -34,7 +34,7 @@ from raftd.objects.format.codec import (
 from raftd.objects.format.encoded import has_notes, is_typed, without_defaults, without_notes
 from raftd.objects.format.failures import describe, rebuild
 from raftd.objects.format.features import applying
-from raftd.objects.format.instances import new_value
+from raftd.objects.format.instances import as_unstored, new_value
 from raftd.objects.format.listing import Part
 from raftd.objects.format.schemas import Schema
 
@@ -126,7 +126,7 @@ class ObjectCall:
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
         """Return copies of the positional and keyword arguments."""
         both = self._exact or b"[%b,%b]" % (self.args, self.kwargs)
-        args, kwargs = new_value(both.decode(), parse_text)
+        args, kwargs = as_unstored(new_value, both.decode(), parse_text)
         return args, kwargs
 
     @property

@@ -101,6 +101,9 @@ class _Applying(threading.local):
     converts = False
     """It is running a hook or a hash for the codec; see `converting`."""
 
+    reads_unstored = False
+    """It is decoding a value that no row or entry has; see `instances.as_unstored`."""
+
     probes_defaults = False
     """It is trying factories or hooks before the data is loaded; see `probing_defaults`."""
 

@@ -219,13 +219,13 @@ def _recorded_fields(
     return data
 
 
-def _initial(
+def initial_value(
     form: classes.Record, name: str, schema: Schema | None, text: Text, parse: Parse
 ) -> Any:
     """Return the value of a field that is neither stored nor recorded."""
     # Decoded as it will be once it is recorded, so that a method gets its sets in a fixed order.
     made = None if schema is None else _initial_text(form, name, text)
-    return form.initial(name) if made is None else new_value(made, parse)
+    return form.initial(name) if made is None else as_unstored(new_value, made, parse)
 
 
 def _initial_text(form: classes.Record, name: str, text: Text) -> str | None:
@@ -237,7 +237,7 @@ def _is_initial(
 ) -> bool:
     """Return whether JSON is a default as it is made, or as it is read: hooks may round it."""
     made = _initial_text(form, name, text)
-    return value == made or value == text(new_value(made, parse))
+    return value == made or value == text(as_unstored(new_value, made, parse))
 
 
 def _value(text: str | None, parse: Parse) -> Any:
@@ -250,6 +250,19 @@ def new_value(default: str | None, parse: Parse) -> Any:
         return _value(default, parse)
     with using_schemas(for_new_instances(applying.schemas)):
         return _value(default, parse)
+
+
+def as_unstored(decode: Callable[..., Any], *args: Any) -> Any:
+    """Decode a value that no row or entry has, such as a default or the argument of a read.
+
+    An unrecorded field of a row stays even with its default, as on the members that lack it. In
+    this value it would give another row and key than those of a new instance.
+    """
+    outer, applying.reads_unstored = applying.reads_unstored, True
+    try:
+        return decode(*args)
+    finally:
+        applying.reads_unstored = outer
 
 
 def _bit(flag: str | int, schema: Schema) -> int:
@@ -301,7 +314,9 @@ def read(
     if data.keys() == form.name_set and (schema is None or schema.parts.keys() == data.keys()):
         return form.read(data)
     initial = {
-        name: _initial(form, name, schema, text, parse) for name in form.names if name not in data
+        name: initial_value(form, name, schema, text, parse)
+        for name in form.names
+        if name not in data
     }
     kept = _to_carry(form, data, schema, text, parse)
     if kept.values and form.keeps_attributes and not applying.features.in_entry:
@@ -422,12 +437,13 @@ def _to_carry(
 ) -> carried.Carried:
     parts = schema.parts if schema else {}
     values, distinct, unusual = {}, {}, set()
+    is_stored = schema is not None and not applying.reads_unstored
     for name, value in sorted(data.items()):
         part, is_own = parts.get(name), name in form.name_set
         if part is None:
             # A renamed field may have taken the name of an attribute.
             is_attribute = form.is_attribute(name) and form.stored_name(name) == name
-            if (schema is not None) if is_own else not (name[:1] == "$" or is_attribute):
+            if is_stored if is_own else not (name[:1] == "$" or is_attribute):
                 values[name] = value
         elif not is_own:
             default = new_value(part.default, parse)

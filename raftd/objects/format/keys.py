@@ -69,17 +69,17 @@ def _item_in(row: bytes) -> Any:
 
 
 def key_of_row(key: str, row: bytes) -> str:
-    """Return the key that the schemas give the item in a row, whose key was made without them."""
+    """Return the key that the schemas give an initial item, whose key was made without them."""
     if _TAGGED not in row:
         return key
     try:
-        return key_of(_item_in(row))
+        return key_of(instances.as_unstored(_item_in, row))
     except (TypeError, LookupError):
         return key
 
 
 def corrected_key(key: str, row: bytes) -> str | None:
-    """Return the same; None if it is another key, and the row does not give the added item.
+    """Return that of a stored item; None if it differs, and the row does not give the added item.
 
     Raises:
         Exception: This member lacks a class of the item, or its code fails on it.
@@ -229,7 +229,9 @@ def _recorded_fields(item: Any, schema: Schema, name: str, data: dict[str, Any])
     if isinstance(form, classes.Record):
         for field, value in shown.items():
             if field not in parts and (field in data or field not in form.name_set):
-                fields[field] = _field_key(value)
+                key = _field_key(value)
+                if field not in form.name_set or key != _unrecorded_key(form, schema, field):
+                    fields[field] = key
     elif schema.family != schemas.DATACLASS or schema.hashing == "identity":
         # The class of this placeholder also compares its extras or attributes.
         for field in data.keys() - parts.keys() - {classes.FIELDS_SET}:
@@ -261,6 +263,11 @@ def _implied_key(schema: Schema, field: str) -> Any:
     if field not in schema.cache:
         schema.cache[field] = _field_key(parse_text(schema.parts[field].implied or "null"))
     return schema.cache[field]
+
+
+def _unrecorded_key(form: classes.Record, schema: Schema, field: str) -> Any:
+    """Return what `_implied_key` will be, so that recording the field changes no key."""
+    return _field_key(instances.initial_value(form, field, schema, text_of, parse_text))
 
 
 def _field_key(value: Any) -> Any:

@@ -1,0 +1,116 @@
+"""Only some members have a new field, whose default may contain another new field.
+
+The oracle: the members agree, and each way to look up an item of a set finds it.
+"""
+
+from contextlib import nullcontext, suppress
+from importlib import import_module
+from itertools import count, product
+
+from raftd.objects.apply.queries import READ
+from raftd.objects.format import features
+from raftd.objects.format.calls import ObjectCall
+from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Refused, Wrong
+from tests.objects.changes.older_defaults import roll
+
+_SOURCE = """
+import dataclasses, enum, pydantic, raftd
+
+def made(factory): return dataclasses.field(default_factory=factory)
+if NEW: raftd.storable(enum.Enum("Other", "A"))  # A new class has the keys of all sets checked.
+
+@raftd.storable
+{}
+    id: int = 0
+    if NEW: tags: object = {}
+
+@raftd.storable
+@dataclasses.dataclass(frozen=True)
+class Outer:
+    id: int
+    {}
+
+class Root(raftd.Replicated):
+    def __init__(self):
+        self.seen = raftd.ReplicatedSet()
+        if NEW: self.fresh = raftd.ReplicatedSet([Outer(0)])
+    @raftd.replicated
+    def make(self, id):
+        self.seen.add(Outer(id))
+        self.last = list(self.seen)
+    @raftd.replicated
+    def drain(self): return all(map(self.seen.discard, list(self.seen)))
+"""
+_HEADS = (
+    "@dataclasses.dataclass(frozen=True)\nclass Inner:",
+    "@dataclasses.dataclass(eq=False, slots=True)\nclass Inner:",
+    "class Inner(pydantic.BaseModel, frozen=True):",
+)
+_INNER_DEFAULTS = "('a',)", "made(lambda: ('a',))"
+_OUTER_FIELDS = (
+    "part: object = Inner()",
+    "if NEW: part: object = made(lambda: 1)",
+    "if NEW: part: object = Inner()",
+    "if NEW: part: object = made(Inner)",
+    "if NEW: part: object = made(lambda: frozenset([Inner(tags=('a',))]))",
+    "if NEW: part: object = made(lambda: Inner(tags=Inner()))",
+)
+
+
+def trials():
+    for each in product(_HEADS, _INNER_DEFAULTS, _OUTER_FIELDS):
+        yield "A canary has {!r} with {}, and '{}'.".format(*each), run, each
+    for each in product(_HEADS, _INNER_DEFAULTS, _OUTER_FIELDS[:2]) if CLUSTER_VERSION >= 4 else ():
+        yield "A field of {!r} with {} returns, and '{}'.".format(*each), run_return, each
+
+
+def run(*parts):
+    source, ids = _SOURCE.format(*parts), count(1)
+    cluster = Cluster("NEW = False" + source)
+    cluster.call(cluster.nodes[0], "make", 0)
+    for at, is_new in (0, True), (0, False), (0, True), (1, True), (2, True):
+        node = cluster.nodes[at]
+        node.start(Program(f"NEW = {is_new}{source}"), node.checkpoint())
+        with suppress(Refused):  # Initial items may wait for the other members.
+            cluster.prepare(node)
+        _correct_keys(cluster, node)
+        cluster.call(node, "make", next(ids))
+        item, root = node.program.enter().Outer(0), node.machine.state.objects[""]
+        for name in ("seen", "fresh")[: 1 + is_new]:
+            for each in item, *getattr(root, name):
+                if not all(found := _lookups(cluster, node, name, each)):
+                    raise Wrong(f"{name} misses {each}: {found}")
+
+
+def run_return(*parts):
+    """An item has the field, which was removed before the first schema."""
+    source = _SOURCE.format(*parts)
+    cluster = Cluster("NEW = True" + source, 3)
+    cluster.call(node := cluster.nodes[0], "make", 0)
+    roll(cluster, "NEW = False" + source)
+    cluster.raise_version(4)
+    _correct_keys(cluster, node)
+    try:
+        node.start(Program("NEW = True" + source), node.checkpoint())
+    except Refused:  # A dataclass without slots has kept it as an attribute.
+        return
+    if not cluster.call(node, "drain"):
+        raise Wrong("a set misses its item")
+
+
+def _correct_keys(cluster, node):
+    if CLUSTER_VERSION >= 4:
+        node.program.enter()
+        find = import_module("raftd.objects.apply.outdated_keys").key_commands
+        for command in list(filter(None, find(node.machine.state))):
+            cluster.propose(node, command)
+
+
+def _lookups(cluster, node, name, item):
+    """Return the answers of a plain read, a client's, and a linearizable one."""
+    state = node.machine.state
+    call = ObjectCall(type(state.objects[name]).contains._raftd_spec, name, (item,), {})
+    answer = cluster.outcome(node, node.machine.query(None, READ + call.command()))
+    with features.using_schemas(state.schemas) if CLUSTER_VERSION >= 4 else nullcontext():
+        (copy,), _ = call.arguments()
+    return item in state.objects[name], answer, copy in state.objects[name]
