@@ -13,6 +13,7 @@ from raft.eraftpb import ConfState, MsgTimeoutNow
 from raftd.consensus.context import Timer
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.pending import HOLD_ELECTIONS
+from raftd.membership.given_addresses import GivenAddresses
 from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
@@ -33,10 +34,13 @@ class Abort:
         accepted: How many have begun to end a change; the others were refused, or still wait.
     """
 
-    def __init__(self, node: RaftLoop, planned: PlannedChange, outcomes: Outcomes) -> None:
+    def __init__(
+        self, node: RaftLoop, planned: PlannedChange, outcomes: Outcomes, addresses: GivenAddresses
+    ) -> None:
         self._node = node
         self._planned = planned
         self._outcomes = outcomes
+        self._addresses = addresses
         self.count = self.accepted = 0
         self._checks = 0
 
@@ -64,6 +68,7 @@ class Abort:
         ends_checks = self._checks > 0
         # A checked request waits for its entry during a handover, or while a batch grows.
         node.proposals.withdraw(lambda command: command.plan_change.request, _overtaken())
+        self._addresses.withdraw_correction(_overtaken())
 
         def is_settled() -> bool:
             # Entries in flight may need the new voters, which a Rollback does not.

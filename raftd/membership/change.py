@@ -103,7 +103,7 @@ class Membership:
         self.outcomes = Outcomes(node, planned, book, Spread(node, book, probe))
         self._addresses = GivenAddresses(node, planned, book, self._reach, explain)
         self.checks = Checks(node, planned, book, self._addresses, self.outcomes)
-        self.abort = Abort(node, planned, self.outcomes)
+        self.abort = Abort(node, planned, self.outcomes, self._addresses)
 
     @property
     def phase(self) -> str:
@@ -140,6 +140,8 @@ class Membership:
                     await self._until_settled(deadline, False)
                 return reply
         except AdminError as error:
+            if repeats and error.code == Code.NOT_LEADER and self.abort.count == arrival.aborts:
+                require_term(self._node, arrival.term)  # The next leader may have aborted it.
             denies = error.code == Code.CANCELLED and error.outcome is Outcome.NOT_APPLIED
             if denies and not request.repeats_after:
                 if repeats:
@@ -283,7 +285,7 @@ class Membership:
             end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
             if not before.auto_leave:  # Otherwise this request may have begun it.
                 end.repeats_after, end.expect_config = request.repeats_after, request.expect_config
-            return await self._finalize(end, deadline, arrival)
+            return await self._finalize(end, deadline, arrival, request)
         if self.planned.is_complete():
             return None
         target = self.checks.target(request, before)
@@ -305,12 +307,6 @@ class Membership:
             return None
         reply = self.checks.preview(request, before, target, self.checks.facts(probed, unreachable))
         reply.addrs.update(addresses | moved)
-        # Only now, so that a refused request changes nothing.
-        await self._correct_addresses(request, moved, deadline, arrival)
-        # After the last wait, during which an abort may have come.
-        self._require_not_overtaken(arrival)
-        if self._has_moved_on(before, former_plan):
-            return None
         if self.planned.may_revive(request):
             raise AdminError(
                 Code.CANCELLED,
@@ -318,6 +314,12 @@ class Membership:
                 "another one since, so it was not begun again",
                 hint="see `raftctl member status`, and repeat the command if you want the change",
             )
+        # Only now, so that a refused request changes nothing.
+        await self._correct_addresses(request, moved, deadline, arrival)
+        # After the last wait, during which an abort may have come.
+        self._require_not_overtaken(arrival)
+        if self._has_moved_on(before, former_plan):
+            return None
         plan = _plan_of(request)
         if former_plan is not None:  # Its learners may be rolled back, and then be added again.
             plan.addrs.update({**former_plan.addrs, **request.addrs, **moved})
@@ -387,17 +389,28 @@ class Membership:
             )
 
     async def _finalize(
-        self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
+        self,
+        request: MemberChangeRequest,
+        deadline: float,
+        arrival: _Arrival,
+        change: MemberChangeRequest | None = None,
     ) -> MemberChangeReply | None:
+        """Record a finalize; ``change`` is the `member change` that acts as one, if any."""
         if self._node.unapplied("ROLLBACK") and not self._node.cluster.applied_in_own_term:
             return None  # A predecessor may have completed that abort before this request.
         before = self.checks.joint_to_end(request)
         voters = frozenset(before.voters)
+        moved = await self._addresses.verify(change, {*voters, *before.learners}) if change else {}
         if not request.unsafe and not request.wait:
-            facts = self.checks.facts(voters, await self._reach.unreachable(voters, {}))
+            facts = self.checks.facts(voters, await self._reach.unreachable(voters, moved))
             undo = "; or go back with `raftctl member abort`" if can_roll_back(facts) else ""
             if facts.config.config_index == before.config_index:
                 require_majority(voters, facts.missing, repair_missing(voters, facts) + undo)
+        now = self._node.raft.prs.to_conf_state()
+        # An abort from before this request may be ending the change, or have ended it.
+        is_same = (now.voters, now.learners) == (before.voters, before.learners)
+        if change and is_same and not self._node.unapplied("ROLLBACK"):
+            await self._correct_addresses(change, moved, deadline, arrival)
         if self._node.unapplied("FINALIZE"):
             await self._until_step_applied(request, deadline, arrival)
         reply, now = self.outcomes.preview_end(request, before), self._node.raft.prs.to_conf_state()

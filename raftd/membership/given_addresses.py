@@ -15,6 +15,7 @@ from raftd.membership.preconditions import (
 from raftd.membership.reach import Explanation, Reachability
 from raftd.membership.sightings import RECENT_MS
 from raftd.membership.target import (
+    Kind,
     addresses_in,
 )
 from raftd.state_machine.applier import ApplyOutcome
@@ -41,6 +42,7 @@ class GivenAddresses:
         self._book = book
         self._reach = reach
         self._explain = explain
+        self._correction: ControlCommand | None = None  # Of the change that is being checked.
 
     def is_started(self, node_id: int) -> bool:
         """Return whether a node is known to have run in the last few seconds."""
@@ -117,11 +119,26 @@ class GivenAddresses:
             )
         command = ControlCommand()
         command.set_addr.id, command.set_addr.addr = node_id, address
-        with self._planned.holding():  # Or a Begin could follow it with the former address.
-            applied = await self._node.proposals.control(command, deadline - self._node.loop.time())
+        node, term = self._node, self._node.leading_term
+        seconds = deadline - node.loop.time()
+        self._correction = None if request.kind == Kind.SET_ADDR else command
+        try:
+            with self._planned.holding():  # Or a Begin could follow it with the former address.
+                # The next leader must check it again: it may know an abort, or a later address.
+                applied = await node.proposals.control(command, seconds, local=True)
+        except AdminError as error:
+            if error.code == Code.NOT_LEADER:
+                require_term(node, term)
+            raise
+        finally:
+            self._correction = None
         if applied.outcome != ApplyOutcome.APPLIED:
             raise AdminError(Code.UNKNOWN_MEMBER, f"node {node_id} is not a member any more")
         return applied.index
+
+    def withdraw_correction(self, error: AdminError) -> None:
+        """Fail the address in a change, if it is not appended yet. A `set-addr` goes on."""
+        self._node.proposals.withdraw(lambda held: held == self._correction, error)
 
 
 def _no_answer_error(node_id: int, address: str, error: OSError) -> AdminError:

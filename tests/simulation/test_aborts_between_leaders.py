@@ -105,7 +105,7 @@ def test_an_abort_ends_a_change_that_waits_for_the_entry_of_an_address(cluster, 
     assert run.wait(3000.0, lambda: first.raft_log.last_index() > last)
     assert change(run, 1, 0.05, kind=Change.ABORT).error.code == Code.TIMEOUT_UNKNOWN
     _elect(run, 2)
-    # If it catches up by entries, node 1 proposes the address again, and its check goes on.
+    # After a snapshot, node 1 cannot tell whether the address was applied.
     run.world.perform(1, lambda node: node.engine.proposals.fail_covered_by_snapshot(first.term))
     assert run.wait(30_000.0, answer.has_come)
     assert run.world.checker.conf.quorums()[0] == {1, 2, 3}

@@ -134,6 +134,7 @@ plant(
         "require_term(self._node, term)",
         "pass",
     ),
+    ("raftd.membership.given_addresses:GivenAddresses.replicate", "local=True", "local=False"),
     needs=_test("a_former_leader_does_not_set_an_address_after_its_successor_has"),
 )
 plant(

@@ -1,0 +1,109 @@
+"""Addresses that a request corrects while a change is in progress."""
+
+import pytest
+
+from raftwire.errors import Code
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.simulation.operating.commands import ask
+from tests.simulation.test_aborts_between_leaders import _elect
+from tests.simulation.test_combined import apart, change, cluster, done, heal
+
+__all__ = ["cluster"]
+
+MEMBERS = {"voters": [1, 2, 3], "learners": [4, 5]}
+BEGIN = Change(kind=Change.BEGIN, addrs={4: "new", 5: "host5"}, **MEMBERS)
+SET_ADDR = Change(kind=Change.SET_ADDR, id=4, addr="new", unsafe=True)
+
+
+@pytest.fixture
+def run(cluster):
+    """A joint configuration that adds learner 5 to learner 4. Both are stopped."""
+    run = cluster()
+    run.kill(4)
+    run.kill(5)
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    done(run, 1, kind=Change.BEGIN, addrs={5: "host5"}, **MEMBERS)
+    return run
+
+
+def _result(run, answer):
+    """Return the error code of a request, and the address of node 4 after it."""
+    heal(run)
+    assert run.wait(30_000.0, answer.has_come)
+    return answer.error and answer.error.code, run.world.leader().book.replicated[4]
+
+
+def _ask_a_leader_that_is_replaced(run, command):
+    log = run.world.nodes[1].raft.raft_log
+    last = log.last_index()
+    assert run.wait(1000.0, lambda: run.world.nodes[2].raft.raft_log.applied == last)
+    run.cut |= apart([1], [2, 3])
+    answer = ask(run.world, 1, 30.0, member_change=command)
+    assert run.wait(1000.0, lambda: log.last_index() > last)
+    _elect(run, 2)
+    return answer
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [(BEGIN, (Code.CANCELLED, "host4")), (SET_ADDR, (None, "new"))],
+    ids=["begin", "set-addr"],
+)
+def test_an_abort_withdraws_only_the_address_of_a_change(run, command, expected):
+    run.cut.add((1, 2))
+    run.world.perform(1, lambda node: node.engine.transfer_leader(2))
+    answer = ask(run.world, 1, 30.0, member_change=command)
+    assert run.wait(500.0, lambda: run.world.nodes[1].engine.proposals.held)
+    done(run, 1, kind=Change.ABORT)
+    assert _result(run, answer) == expected
+
+
+@pytest.mark.parametrize("moved", [4, 5], ids=["of a learner", "of a dropped newcomer"])
+def test_a_lost_address_does_not_follow_an_abort_at_the_next_leader(run, moved):
+    command = Change(kind=Change.BEGIN, addrs={5: "host5", moved: "new"}, **MEMBERS)
+    answer = _ask_a_leader_that_is_replaced(run, command)
+    done(run, 2, kind=Change.ABORT)
+    assert _result(run, answer) == (Code.CANCELLED, "host4")
+    assert not run.world.checker.conf.joint
+
+
+@pytest.mark.parametrize("command", [BEGIN, SET_ADDR], ids=["begin", "set-addr"])
+@pytest.mark.parametrize("later", [False, True])
+def test_the_next_leader_sets_a_lost_address_unless_it_has_a_later_one(run, command, later):
+    answer = _ask_a_leader_that_is_replaced(run, command)
+    if later:
+        done(run, 2, kind=Change.SET_ADDR, id=4, addr="later", unsafe=True)
+    assert _result(run, answer) == ((Code.CANCELLED, "later") if later else (None, "new"))
+
+
+def test_a_change_that_finalizes_corrects_an_address_unless_it_is_refused(run):
+    command = {"kind": Change.CHANGE, "addrs": {4: "new"}, **MEMBERS}
+    assert _result(run, change(run, 1, expect_config=1, **command)) == (Code.PRECONDITION, "host4")
+    assert _result(run, change(run, 1, **command)) == (None, "new")
+    assert not run.world.checker.conf.joint
+
+
+@pytest.mark.parametrize("aborted", [False, True])
+def test_a_lost_plan_that_corrects_a_newcomer_does_not_follow_an_abort(cluster, aborted):
+    run = cluster()
+    run.fill(4)
+    run.kill(5)
+    plan = {"kind": Change.CHANGE, "voters": [1, 2, 4], "learners": [5], "no_wait": True}
+    done(run, 1, addrs={4: "host4", 5: "host5"}, **plan)
+    prs = run.world.nodes[1].raft.prs
+    assert run.wait(3000.0, lambda: 4 in prs.ids() and not prs.auto_leave)
+    answer = _ask_a_leader_that_is_replaced(run, Change(addrs={5: "new"}, **plan))
+    if aborted:
+        done(run, 2, kind=Change.ABORT)
+    assert _result(run, answer)[0] == (Code.CANCELLED if aborted else None)
+    recorded = run.world.leader().planned.request
+    assert recorded is None if aborted else recorded.addrs[5] == "new"
+
+
+@pytest.mark.parametrize("probe_seconds", [0.0, 0.1])
+def test_a_change_that_finds_a_rollback_in_the_log_sets_no_address(run, probe_seconds):
+    run.world.probe_seconds = probe_seconds
+    ask(run.world, 1, 30.0, member_change=Change(kind=Change.ABORT))
+    assert run.wait(100.0, lambda: run.world.nodes[1].engine.unapplied("ROLLBACK"))
+    answer = change(run, 1, kind=Change.CHANGE, addrs={4: "new"}, **MEMBERS)
+    assert _result(run, answer) == (Code.CANCELLED, "host4")
