@@ -76,6 +76,9 @@ def check_tolerance(run, share=SHARE):
     run.after_step()
     committed, end = world.checker.committed, run.now + 20 * election
     run.loop(lambda: world.checker.committed > committed + 5 or run.now > end)
+    # The clients may only have read so far, and without an entry no member can lag.
+    end += 120 * election
+    run.loop(lambda: world.checker.committed > committed or run.now > end)
     run.quiet = True  # Health needs time to notice, and no further writes.
     window = max(world.nodes[n].consensus.cluster.sync.window for n in members if world.nodes[n].up)
     _wait(run, 1000 * (window + REPORT_SECONDS))
