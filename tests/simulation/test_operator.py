@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime
 import os
-from itertools import permutations, product
+from itertools import count, permutations, product
 
 import pytest
 
@@ -67,6 +67,14 @@ def done(run, **request):
 
 def status(run, at=2):
     return run.request(at, 2.0, member_status=MemberStatusRequest()).response.member_status
+
+
+def test_a_slow_host_does_not_delay_a_simulated_request(cluster, monkeypatch):
+    fast, slow = cluster(), cluster()
+    done(fast, kind=Change.DEMOTE, id=3)
+    monkeypatch.setattr("raftd.service.budget.clock", count().__next__)
+    done(slow, kind=Change.DEMOTE, id=3)
+    assert slow.now == fast.now
 
 
 # -- Each state with each handicap -----------------------------------------------------------------

@@ -240,6 +240,10 @@ class FreeRounds(Rounds):
         super().over()  # It begins the next round.
         return False
 
+    def measured(self, step, account):
+        """Charge nothing, so that no user has to pause."""
+        return step()
+
 
 class SimDuties(LeaderDuties):
     """The duties of a leader, with a clock that advances more often, as simulations are short."""
