@@ -18,7 +18,7 @@ from raftd.membership.outcome import Outcomes
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
 from raftd.membership.rollback import win_before_begin, win_for_rollback
-from raftd.membership.target import prepares
+from raftd.membership.target import Kind, prepares
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
@@ -53,13 +53,9 @@ class Abort:
         finally:
             self._checks -= 1
 
-    def require_none_since(self, count: int) -> None:
-        """Refuse a request for a change that an abort has overtaken; ``count`` is of its arrival.
-
-        Its check can take seconds, and goes on if the client of a relayed request is interrupted.
-        """
-        if self.count != count:
-            raise _overtaken()
+    def note_as_follower(self) -> None:
+        """End the requests that still wait from an earlier term, whoever leads next."""
+        self.count += 1
 
     async def as_leader(self, request: MemberChangeRequest, deadline: float) -> MemberChangeReply:
         """Roll back the joint configuration, and cancel the planned change."""
@@ -213,6 +209,48 @@ class Abort:
             hint=_REPEAT,
             outcome=Outcome.UNKNOWN,
         )
+
+
+class LaterAborts:
+    """The aborts that reach this node after a request, and apply to it.
+
+    Its check can take seconds, and goes on if the client of a relayed request is interrupted.
+    """
+
+    def __init__(self, abort: Abort, request: MemberChangeRequest) -> None:
+        self._abort = abort
+        self._can_be_aborted = request.kind not in (Kind.ABORT, Kind.SET_ADDR)
+        self._count, self._accepted = abort.count, abort.accepted
+
+    @property
+    def arrived(self) -> bool:
+        """Whether there is one, even if it was refused or still waits."""
+        return self._can_be_aborted and self._abort.count != self._count
+
+    @property
+    def accepted(self) -> bool:
+        """Whether an abort has begun to end a change since the request."""
+        return self._abort.accepted != self._accepted
+
+    def forbid_recording(self) -> None:
+        """If one has arrived, refuse the request as not recorded."""
+        if self.arrived:
+            raise _overtaken()
+
+    def forbid_retry(self) -> None:
+        """If one has arrived, end the request: a retry would begin the aborted change again."""
+        if self.arrived:
+            raise may_go_on()
+
+
+def may_go_on() -> AdminError:
+    """Return the error for an aborted request, whose change another request may have begun."""
+    return AdminError(
+        Code.CANCELLED,
+        "an abort has ended this request, but may not have ended the change in progress",
+        hint="see `raftctl member status`",
+        outcome=Outcome.UNKNOWN,
+    )
 
 
 def _is_handing_over(node: RaftLoop) -> bool:

@@ -17,7 +17,7 @@ from raftd.consensus.health import can_roll_back
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import Lag
 from raftd.consensus.tolerance import own_problems, repairs
-from raftd.membership.abort import Abort
+from raftd.membership.abort import Abort, LaterAborts, may_go_on
 from raftd.membership.addresses import AddressBook
 from raftd.membership.checks import Checks, judge_change, repair_missing
 from raftd.membership.endings import may_be_finalized_after
@@ -68,8 +68,7 @@ class _Arrival(NamedTuple):
 
     term: int
     applied: int
-    aborts: int
-    accepted_aborts: int
+    aborts: LaterAborts
     repeated: MemberChangeRequest | None  # The request, if it asked for the change in progress.
     left_out: frozenset[int]  # The members that it would have removed then.
 
@@ -125,13 +124,12 @@ class Membership:
         arrival = _Arrival(
             self._node.leading_term,
             self._node.cluster.applied,
-            self.abort.count,
-            self.abort.accepted,
+            LaterAborts(self.abort, request),
             request if repeats else None,
             left_out(request, self._node.raft.prs.to_conf_state()),
         )
         await self._until_settled(deadline, request.kind == Kind.FINALIZE)
-        if not repeats and self.abort.count == arrival.aborts:
+        if not repeats and not arrival.aborts.arrived:
             require_leader(self._node)  # The next leader may take it as a new request.
         try:
             async with self._turn_to_check(request, deadline, arrival):
@@ -140,7 +138,7 @@ class Membership:
                     await self._until_settled(deadline, False)
                 return reply
         except AdminError as error:
-            if repeats and error.code == Code.NOT_LEADER and self.abort.count == arrival.aborts:
+            if repeats and error.code == Code.NOT_LEADER and not arrival.aborts.arrived:
                 require_term(self._node, arrival.term)  # The next leader may have aborted it.
             denies = error.code == Code.CANCELLED and error.outcome is Outcome.NOT_APPLIED
             if denies and not request.repeats_after:
@@ -161,7 +159,7 @@ class Membership:
                 await self._checking.acquire()
         except TimeoutError:
             # Do not advise repeating an aborted request. A plan in flight may outlast the abort.
-            if request.kind != Kind.SET_ADDR and self.planned.is_current():
+            if self.planned.is_current():
                 self._require_not_aborted(arrival)
             raise _timed_out("the leader is still busy with another membership request") from None
         try:
@@ -193,7 +191,7 @@ class Membership:
         self, request: MemberChangeRequest, deadline: float, arrival: _Arrival
     ) -> MemberChangeReply | None:
         """Check and record a request; return None if a step has made the check obsolete."""
-        if self._node.leading_term != arrival.term and request.kind != Kind.SET_ADDR:
+        if self._node.leading_term != arrival.term:
             self._require_not_aborted(arrival)  # The next leader may not know of it.
         require_term(self._node, arrival.term)
         now = self._node.raft.prs.to_conf_state()
@@ -216,8 +214,8 @@ class Membership:
         goes_on = request is not None and (
             self.checks.repeats_change(request) or self.planned.is_begun(request, now)
         )
-        if not goes_on or self.abort.accepted != arrival.accepted_aborts:
-            self.abort.require_none_since(arrival.aborts)
+        if not goes_on or arrival.aborts.accepted:
+            arrival.aborts.forbid_recording()
 
     async def _until_settled(self, deadline: float, ends: bool) -> None:
         """Wait until no membership entry is pending, as one may be just after an election.
@@ -282,10 +280,7 @@ class Membership:
                 self._require_not_overtaken(arrival)  # It may have been rolled back meanwhile.
             return self.checks.reply_to_begun(request, before)
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
-            end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
-            if not before.auto_leave:  # Otherwise this request may have begun it.
-                end.repeats_after, end.expect_config = request.repeats_after, request.expect_config
-            return await self._finalize(end, deadline, arrival, request)
+            return await self._finalize(request, deadline, arrival)
         if self.planned.is_complete():
             return None
         target = self.checks.target(request, before)
@@ -348,10 +343,9 @@ class Membership:
             self._require_not_overtaken(arrival)
             try:
                 await self._addresses.replicate(request, node_id, address, deadline)
-            except AdminError as error:
+            except AdminError:
                 # The abort may have left no entry for the next leader to see.
-                if self.abort.count != arrival.aborts:
-                    raise may_go_on() from error
+                arrival.aborts.forbid_retry()
                 raise
 
     async def _roll_call(self, voters: frozenset[int], deadline: float) -> Facts:
@@ -389,18 +383,16 @@ class Membership:
             )
 
     async def _finalize(
-        self,
-        request: MemberChangeRequest,
-        deadline: float,
-        arrival: _Arrival,
-        change: MemberChangeRequest | None = None,
+        self, given: MemberChangeRequest, deadline: float, arrival: _Arrival
     ) -> MemberChangeReply | None:
-        """Record a finalize; ``change`` is the `member change` that acts as one, if any."""
+        """Record a finalize, or a `member change` that acts as one."""
         if self._node.unapplied("ROLLBACK") and not self._node.cluster.applied_in_own_term:
             return None  # A predecessor may have completed that abort before this request.
+        request = _as_finalize(given, self._node.raft.prs.to_conf_state())
         before = self.checks.joint_to_end(request)
         voters = frozenset(before.voters)
-        moved = await self._addresses.verify(change, {*voters, *before.learners}) if change else {}
+        staying = {*voters, *before.learners}
+        moved = await self._addresses.verify(given, staying) if given.kind == Kind.CHANGE else {}
         if not request.unsafe and not request.wait:
             facts = self.checks.facts(voters, await self._reach.unreachable(voters, moved))
             undo = "; or go back with `raftctl member abort`" if can_roll_back(facts) else ""
@@ -409,8 +401,8 @@ class Membership:
         now = self._node.raft.prs.to_conf_state()
         # An abort from before this request may be ending the change, or have ended it.
         is_same = (now.voters, now.learners) == (before.voters, before.learners)
-        if change and is_same and not self._node.unapplied("ROLLBACK"):
-            await self._correct_addresses(change, moved, deadline, arrival)
+        if is_same and not self._node.unapplied("ROLLBACK"):
+            await self._correct_addresses(given, moved, deadline, arrival)
         if self._node.unapplied("FINALIZE"):
             await self._until_step_applied(request, deadline, arrival)
         reply, now = self.outcomes.preview_end(request, before), self._node.raft.prs.to_conf_state()
@@ -443,14 +435,14 @@ def _timed_out(cause: str) -> AdminError:
     )
 
 
-def may_go_on() -> AdminError:
-    """Return the error for an aborted request, whose change another request may have begun."""
-    return AdminError(
-        Code.CANCELLED,
-        "an abort has ended this request, but may not have ended the change in progress",
-        hint="see `raftctl member status`",
-        outcome=Outcome.UNKNOWN,
-    )
+def _as_finalize(request: MemberChangeRequest, joint: ConfState) -> MemberChangeRequest:
+    """Return the finalize that a request for the target of ``joint`` stands for."""
+    if request.kind == Kind.FINALIZE:
+        return request
+    end = Kind(kind=Kind.FINALIZE, unsafe=request.unsafe)
+    if not joint.auto_leave:  # Otherwise this request may have begun it.
+        end.repeats_after, end.expect_config = request.repeats_after, request.expect_config
+    return end
 
 
 def _plan_of(request: MemberChangeRequest) -> MemberChangeRequest:

@@ -283,7 +283,7 @@ class PlannedChange:
         """
         raft = self._node.raft
         return raft.prs.is_in_membership_change() or (
-            raft.raft_log.match_term(raft.raft_log.applied, raft.term)
+            self._node.cluster.applied_in_own_term
             and not raft.has_pending_conf()
             and not raft.membership_log
         )

@@ -11,7 +11,8 @@ from raftd.consensus.cluster_view import OUTSIDE
 from raftd.consensus.facts import MemberStatus
 from raftd.consensus.health import outvoted_reason
 from raftd.consensus.pending import FutureClient
-from raftd.membership.change import error_of, may_go_on
+from raftd.membership.abort import LaterAborts
+from raftd.membership.change import error_of
 from raftd.membership.outcome import removed_meanwhile
 from raftd.membership.rollback import campaign_order
 from raftd.service.handler import Caller, Handler, seconds_of
@@ -129,7 +130,7 @@ class MembershipService(HandlerGroup):
         change, before = request.member_change, self._view.members.to_conf_state()
         plan, applied = membership.planned.request, self._view.applied
         prepares = plan is not None and plan.kind != _Kind.FINALIZE
-        aborts = membership.abort.count
+        aborts = LaterAborts(membership.abort, change)
         while True:
             left = end - node.loop.time()
             try:
@@ -150,40 +151,31 @@ class MembershipService(HandlerGroup):
                     # No later leader takes this node's requests.
                     if lost or error.outcome is Outcome.UNKNOWN:
                         raise removed_meanwhile(node.id) from error
-                    self._require_no_abort(change, aborts)
+                    aborts.forbid_retry()
                     raise self._view.not_member_error() from error
                 final = error.code not in _LEADER_GONE or not error.retryable
                 if final or request.no_forward or left <= 0:
                     if lost:
                         error.outcome = Outcome.UNKNOWN
                     if _invites_retry(error):
-                        self._require_no_abort(change, aborts)
+                        aborts.forbid_retry()
                     raise
                 lost |= error.outcome is Outcome.UNKNOWN
             # Wait for the next leader.
             await asyncio.sleep(min(max(left, 0), node.config.heartbeat / 2))
             # Only that leader knows whether the abort has succeeded, as after a lost answer.
-            lost |= self._is_overtaken(change, aborts)
+            lost |= aborts.arrived
             # The abort of a plan must also end the joint configurations that its steps begin.
             if lost and (change.kind != _Kind.ABORT or (before.voters_outgoing and not prepares)):
                 change.repeats_after = max(1, applied)
-
-    def _is_overtaken(self, change: pb.MemberChangeRequest, aborts: int) -> bool:
-        """Return whether an abort has followed a request; ``aborts`` is its count on arrival."""
-        can_be_aborted = change.kind not in (_Kind.ABORT, _Kind.SET_ADDR)
-        return can_be_aborted and self._member.membership.abort.count != aborts
-
-    def _require_no_abort(self, change: pb.MemberChangeRequest, aborts: int) -> None:
-        """End a request after an abort: a retry would begin the aborted change again."""
-        if self._is_overtaken(change, aborts):
-            raise may_go_on()
 
     async def _record(self, caller: Caller, request: Request, end: float) -> pb.MemberChangeReply:
         """Have the leader check and record a change."""
         node = self._node
         left = end - node.loop.time()
         if node.is_leader:
-            change, aborts = request.member_change, self._member.membership.abort.count
+            change = request.member_change
+            aborts = LaterAborts(self._member.membership.abort, change)
             try:
                 reply = await self._member.membership.record(change, left)
             except (AdminError, ConfChangeError) as error:
@@ -210,8 +202,7 @@ class MembershipService(HandlerGroup):
         """Have the leader abort a change; without one, a voter of the old configuration."""
         node, change = self._node, request.member_change
         if not node.is_leader:
-            # Requests from an earlier term of this node may still be waiting, whoever leads next.
-            self._member.membership.abort.count += 1
+            self._member.membership.abort.note_as_follower()
         # A member that knows of no change may have missed it, so it leaves the answer to a leader.
         # So does one that is no old voter, and therefore cannot campaign. Another member's
         # call to campaign is always tried: that member knows which refusals to disregard.
@@ -244,9 +235,9 @@ class MembershipService(HandlerGroup):
             raise self._service.not_leader()
 
     async def _confirm_answer(
-        self, change: pb.MemberChangeRequest, aborts: int, end: float
+        self, change: pb.MemberChangeRequest, aborts: LaterAborts, end: float
     ) -> bool:
-        """Confirm the answer to a request; ``aborts`` is the count at its arrival.
+        """Confirm the answer to a request.
 
         Return False if the request must be checked again: the answer was made before the entries
         of earlier leaders were applied, which they are now.
@@ -256,10 +247,10 @@ class MembershipService(HandlerGroup):
         try:
             await self._confirm_leadership(end - self._node.loop.time())
         except AdminError:
-            self._require_no_abort(change, aborts)
+            aborts.forbid_retry()
             raise
         if not stands:
-            self._require_no_abort(change, aborts)
+            aborts.forbid_retry()
         return stands
 
     async def _abort_without_leader(
