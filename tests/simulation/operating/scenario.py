@@ -115,7 +115,10 @@ class OperatorRun(HandicappedRun):
     def _is_changing(self):
         """Return whether the leader is still carrying out the command of an earlier round."""
         leader = self.world.leader()
-        return leader is not None and bool(leader.planned.request or leader.raft.prs.auto_leave)
+        if leader is None:
+            return False
+        state = leader.raft.prs.to_conf_state()
+        return bool(leader.planned.request or state.auto_leave or state.awaiting_promotion)
 
     def _lose_majority(self):
         """Stop the old or the new voters from committing: the advice differs between the two."""
