@@ -278,7 +278,11 @@ class Membership:
                 return reply
             if not self.planned.is_begun(request, self._node.raft.prs.to_conf_state()):
                 self._require_not_overtaken(arrival)  # It may have been rolled back meanwhile.
-            return self.checks.reply_to_begun(request, before)
+            reply = self.checks.reply_to_begun(request, before)
+            # The reply may say that there was nothing to do.
+            for node_id, address in sorted(moved.items()):
+                reply.warnings.append(f"the address of node {node_id} was changed to {address}")
+            return reply
         if before.voters_outgoing and request.kind == Kind.CHANGE and leads_to(request, before):
             return await self._finalize(request, deadline, arrival)
         if self.planned.is_complete():

@@ -107,3 +107,11 @@ def test_a_change_that_finds_a_rollback_in_the_log_sets_no_address(run, probe_se
     assert run.wait(100.0, lambda: run.world.nodes[1].engine.unapplied("ROLLBACK"))
     answer = change(run, 1, kind=Change.CHANGE, addrs={4: "new"}, **MEMBERS)
     assert _result(run, answer) == (Code.CANCELLED, "host4")
+
+
+def test_a_change_that_only_corrects_an_address_says_so(run):
+    done(run, 1, kind=Change.FINALIZE)
+    for warnings in (["the address of node 4 was changed to new"], []):
+        answer = change(run, 1, kind=Change.CHANGE, addrs={4: "new"}, **MEMBERS)
+        assert _result(run, answer) == (None, "new")
+        assert answer.response.member_change.warnings == warnings
