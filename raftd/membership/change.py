@@ -395,7 +395,7 @@ class Membership:
         request = _as_finalize(given, self._node.raft.prs.to_conf_state())
         before = self.checks.joint_to_end(request)
         voters = frozenset(before.voters)
-        staying = {*voters, *before.learners}
+        staying = {*voters, *before.learners, *before.learners_next}
         moved = await self._addresses.verify(given, staying) if given.kind == Kind.CHANGE else {}
         if not request.unsafe and not request.wait:
             facts = self.checks.facts(voters, await self._reach.unreachable(voters, moved))
@@ -404,7 +404,8 @@ class Membership:
                 require_majority(voters, facts.missing, repair_missing(voters, facts) + undo)
         now = self._node.raft.prs.to_conf_state()
         # An abort from before this request may be ending the change, or have ended it.
-        is_same = (now.voters, now.learners) == (before.voters, before.learners)
+        members = {*now.voters, *now.learners, *now.learners_next}
+        is_same = now.voters == before.voters and members == staying
         if is_same and not self._node.unapplied("ROLLBACK"):
             await self._correct_addresses(given, moved, deadline, arrival)
         if self._node.unapplied("FINALIZE"):

@@ -250,7 +250,7 @@ class Outcomes:
         if node.cluster.status is MemberStatus.REMOVED and state.voters_outgoing:
             # This node was removed by the change, and will not receive its last entry.
             state = node.cluster.reported_config or ConfState(
-                voters=state.voters, learners=state.learners
+                voters=state.voters, learners=[*state.learners, *state.learners_next]
             )
             reply.phase = "stable"
         reply.index, reply.term = state.config_index or reply.index, node.raft.term

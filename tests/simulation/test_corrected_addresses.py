@@ -115,3 +115,27 @@ def test_a_change_that_only_corrects_an_address_says_so(run):
         answer = change(run, 1, kind=Change.CHANGE, addrs={4: "new"}, **MEMBERS)
         assert _result(run, answer) == (None, "new")
         assert answer.response.member_change.warnings == warnings
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+@pytest.mark.parametrize("moved", [3, 4], ids=["of a demoted voter", "of a learner"])
+def test_a_change_that_finalizes_a_demotion_corrects_an_address(run, moved, is_overtaken):
+    members, leader = {"voters": [1, 2], "learners": [3, 4]}, run.world.nodes[1]
+    done(run, 1, kind=Change.ABORT)
+    done(run, 1, kind=Change.BEGIN, **members)
+    run.kill(3)  # Or the cluster would go back to the address at which it answers.
+    assert run.wait(5000.0, lambda: not leader.engine.cluster.reachable(3))
+    if is_overtaken:  # The change ends during the probe.
+        done(run, 1, kind=Change.FINALIZE, no_wait=True)
+        run.world.probe_seconds = 1.0
+    assert leader.raft.prs.is_in_membership_change()
+    done(run, 1, kind=Change.CHANGE, addrs={moved: "new"}, **members)
+    assert leader.book.replicated[moved] == "new"
+
+
+def test_a_removed_node_that_misses_the_finalize_names_the_demoted_voter(cluster):
+    run = cluster()
+    reply = done(run, 3, kind=Change.BEGIN, voters=[1], learners=[2])
+    node = run.world.nodes[3]
+    node.engine.cluster.removed_by_peer(None)
+    assert node.membership.outcomes.with_current_state(reply).after.learners == [2]
