@@ -313,6 +313,7 @@ class Membership:
                 "another one since, so it was not begun again",
                 hint="see `raftctl member status`, and repeat the command if you want the change",
             )
+        self._addresses.require_none_later(request, addresses | moved)
         # Only now, so that a refused request changes nothing.
         await self._correct_addresses(request, moved, deadline, arrival)
         # After the last wait, during which an abort may have come.

@@ -105,18 +105,17 @@ class GivenAddresses:
         index = await self.replicate(request, request.id, request.addr, deadline)
         return MemberChangeReply(index=index)
 
+    def require_none_later(self, request: MemberChangeRequest, addresses: dict[int, str]) -> None:
+        """Refuse a repeated request if one of its ``addresses`` could replace a later one."""
+        for node_id, address in addresses.items():
+            if self._planned.may_undo_address(request, node_id, address):
+                raise _maybe_changed_error(node_id)
+
     async def replicate(
         self, request: MemberChangeRequest, node_id: int, address: str, deadline: float
     ) -> int:
         """Set the address of a member on all members; return the index of the entry."""
-        differs = self._book.replicated.get(node_id) != address
-        if differs and self._planned.may_undo_address(request, node_id):
-            raise AdminError(
-                Code.CANCELLED,
-                f"the leader's answer was lost, and the address of node {node_id} may have been "
-                "changed since, so it was left as it is",
-                hint="see `raftctl member list`, and repeat the command if you want this address",
-            )
+        self.require_none_later(request, {node_id: address})
         command = ControlCommand()
         command.set_addr.id, command.set_addr.addr = node_id, address
         node, term = self._node, self._node.leading_term
@@ -139,6 +138,15 @@ class GivenAddresses:
     def withdraw_correction(self, error: AdminError) -> None:
         """Fail the address in a change, if it is not appended yet. A `set-addr` goes on."""
         self._node.proposals.withdraw(lambda held: held == self._correction, error)
+
+
+def _maybe_changed_error(node_id: int) -> AdminError:
+    return AdminError(
+        Code.CANCELLED,
+        f"the leader's answer was lost, and the address of node {node_id} may have been "
+        "changed since, so it was left as it is",
+        hint="see `raftctl member list`, and repeat the command if you want this address",
+    )
 
 
 def _no_answer_error(node_id: int, address: str, error: OSError) -> AdminError:

@@ -174,9 +174,13 @@ class PlannedChange:
         overtaken = request.repeats_after < changed_at and not self.is_recorded(request)
         return bool(self._holders) or overtaken
 
-    def may_undo_address(self, request: MemberChangeRequest, node_id: int) -> bool:
-        """Return whether a repeated request's address for a member could replace a later one."""
-        return 0 < request.repeats_after < self._applier.address_set_at.get(node_id, 0)
+    def may_undo_address(self, request: MemberChangeRequest, node_id: int, address: str) -> bool:
+        """Return whether a repeated request's address for a node could replace a later one."""
+        applier, plan = self._applier, self.request
+        present, since = applier.addresses.get(node_id), applier.address_set_at.get(node_id, 0)
+        if present is None and plan is not None:  # Only the plan has the address of a newcomer.
+            present, since = plan.addrs.get(node_id), applier.planned_at
+        return present not in (None, address) and 0 < request.repeats_after < since
 
     def is_recorded(self, request: MemberChangeRequest) -> bool:
         """Return whether this is the recorded change, ignoring addresses and safety flags."""

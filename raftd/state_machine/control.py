@@ -43,6 +43,8 @@ def apply_conf(
             info = MemberInfo.FromString(context[ORIGIN_BYTES:])
         except PARSE_ERRORS:
             raise unknown_entry(entry.index, "its addresses cannot be read") from None
+        for node in info.addrs.keys() - addresses.keys():
+            state.address_set_at[node] = state.planned_at  # A step only copies it from the plan.
         addresses.update(info.addrs)
         if info.ends_plan and conf_state.config_index == entry.index:
             _plan_change(state, batch, "")
@@ -109,7 +111,9 @@ def apply_control(
         state.lease_deadlines.apply(command.lease_deadlines)
     elif which == "plan_change":
         _plan_change(state, batch, command.plan_change.SerializeToString().hex())
-        if not state.settings.planned_change:
+        if state.settings.planned_change:
+            state.planned_at = index
+        else:
             state.aborted_at = index
     elif which == "make_room":
         state.run_hooks("make_room")

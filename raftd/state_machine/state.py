@@ -96,6 +96,7 @@ class ReplicatedState:
         self.addresses: Mapping[int, str] = store.load_addresses()
         # By member, the last entry that has moved it, or may have: the store does not record it.
         self.address_set_at = dict.fromkeys(self.addresses, self.index)
+        self.planned_at = self.index  # Likewise, the last entry that has recorded a plan.
         self.clock.open(epoch)
         self.settings = store.load_settings()
         self._saved_in: Batch | None = None

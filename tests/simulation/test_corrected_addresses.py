@@ -133,6 +133,43 @@ def test_a_change_that_finalizes_a_demotion_corrects_an_address(run, moved, is_o
     assert leader.book.replicated[moved] == "new"
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        Change(kind=Change.BEGIN, addrs={5: "new"}, **MEMBERS),
+        Change(kind=Change.SET_ADDR, id=5, addr="new", unsafe=True),
+    ],
+    ids=["begin", "set-addr"],
+)
+def test_a_lost_address_does_not_replace_that_of_a_later_change(run, command):
+    answer = _ask_a_leader_that_is_replaced(run, command)
+    done(run, 2, kind=Change.ABORT)
+    done(run, 2, kind=Change.BEGIN, addrs={5: "later"}, **MEMBERS)
+    assert _result(run, answer)[0] == Code.CANCELLED
+    assert run.world.leader().book.replicated[5] == "later"
+
+
+@pytest.mark.parametrize("later", [False, True])
+@pytest.mark.parametrize("is_begun", [False, True])
+def test_a_lost_plan_corrects_a_newcomer_unless_a_later_one_has(cluster, later, is_begun):
+    run = cluster()
+    run.fill(4)
+    run.kill(5)
+    plan = {"kind": Change.BEGIN, "voters": [2, 3, 4], "learners": [5], "no_wait": True}
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    done(run, 1, addrs={5: "host5"}, **plan)
+    answer = _ask_a_leader_that_is_replaced(run, Change(addrs={5: "new"}, **plan))
+    leader = run.world.nodes[2]
+    if later:
+        done(run, 2, addrs={5: "later"}, **plan)
+    if is_begun:
+        run.mend(4)
+        assert run.wait(15_000.0, leader.raft.prs.is_in_membership_change)
+    code = _result(run, answer)[0]
+    address = (leader.book.replicated if is_begun else leader.planned.request.addrs)[5]
+    assert (code, address) == ((Code.CANCELLED, "later") if later else (None, "new"))
+
+
 def test_a_removed_node_that_misses_the_finalize_names_the_demoted_voter(cluster):
     run = cluster()
     reply = done(run, 3, kind=Change.BEGIN, voters=[1], learners=[2])
