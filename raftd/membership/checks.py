@@ -32,6 +32,7 @@ from raftd.membership.status import phase_of
 from raftd.membership.target import (
     Kind,
     Target,
+    addresses_in,
     awaits_promotion,
     holds,
     leads_to,
@@ -100,10 +101,23 @@ class Checks:
             proposed = target.voters
         if proposed and not request.unsafe and (waits := obstacles(facts, proposed)):
             reply.warnings.append(f"the change would wait: {in_text(waits.values())}")
+        if not ends and request.kind != Kind.SET_ADDR:
+            self._describe_corrections(request, reply)
         reply.dry_run = True
         if request.kind in (Kind.ADD, Kind.ADD_LEARNER, Kind.ADD_VOTER):
             reply.started = self._addresses.is_started(request.id)
         return reply
+
+    def _describe_corrections(self, request: MemberChangeRequest, reply: MemberChangeReply) -> None:
+        """Put into ``reply`` the addresses that a request would change, of members that stay."""
+        after = reply.after
+        present = self._book.of({*after.voters, *after.learners, *after.learners_next})
+        for node_id, address in sorted(addresses_in(request).items()):
+            if present.get(node_id, address) != address:
+                reply.addrs[node_id] = address
+                reply.warnings.append(
+                    f"the address of node {node_id} would be changed to {address}"
+                )
 
     def reply_to_begun(self, request: MemberChangeRequest, now: ConfState) -> MemberChangeReply:
         """Return the reply to a request that needs no entry."""

@@ -170,6 +170,14 @@ def test_a_lost_plan_corrects_a_newcomer_unless_a_later_one_has(cluster, later, 
     assert (code, address) == ((Code.CANCELLED, "later") if later else (None, "new"))
 
 
+@pytest.mark.parametrize("kind", [Change.BEGIN, Change.CHANGE])
+def test_a_dry_run_shows_the_corrected_address(run, kind):
+    reply = done(run, 2, kind=kind, addrs={4: "new", 5: "host5"}, dry_run=True, **MEMBERS)
+    assert reply.addrs[4] == "new"  # raftctl prints it in the command that starts the node.
+    assert reply.warnings == ["the address of node 4 would be changed to new"]
+    assert run.world.leader().book.replicated[4] == "host4"
+
+
 def test_a_removed_node_that_misses_the_finalize_names_the_demoted_voter(cluster):
     run = cluster()
     reply = done(run, 3, kind=Change.BEGIN, voters=[1], learners=[2])
