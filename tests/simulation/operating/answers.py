@@ -60,6 +60,8 @@ class AnswerChecker:
                 self._states.append(state)
                 plan = state.plan and change_in_words(state.plan)
                 self._run.tell(f"entry {state.index}: {state.event}; plan: {plan}")
+                # A frozen leader records a command long after its timeout.
+                self._run.forced |= bool(state.plan and state.plan.unsafe)
                 self._check_step(before, state)
                 self._check_author(len(self._states) - 1)
         return self._states[-1]
