@@ -212,6 +212,8 @@ class Outcomes:
         """
         node, after = self._node, reply.after
         if node.cluster.status is not MemberStatus.REMOVED:
+            if node.cluster.outside and now.config_index <= reply.index:
+                raise removed_meanwhile(node.id)  # By the abort of an earlier change.
             endings = endings_after(node, reply.index)
             may_be_reversed = endings is None or endings.finalized + endings.promoted > 1
             raise superseded(now, may_be_done=may_be_reversed or not _looks_aborted(reply, now))

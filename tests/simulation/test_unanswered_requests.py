@@ -5,7 +5,7 @@ import pytest
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
-from tests.simulation.test_combined import apart, change, cluster, done, heal
+from tests.simulation.test_combined import MOVE, apart, change, cluster, done, heal
 
 __all__ = ["cluster"]
 
@@ -210,3 +210,20 @@ def test_a_campaign_is_left_to_the_old_voters_that_lack_the_finalize(cluster, no
     else:
         assert answer.error is None
         assert answer.response.member_change.after.voters == [1, 2, 3]
+
+
+def test_a_node_that_an_abort_leaves_out_does_not_deny_its_later_change(cluster):
+    run = cluster(delay_ms=10.0)
+    run.kill(5)
+    run.kill(6)
+    done(run, 1, kind=Change.CHANGE, unsafe=True, no_wait=True, **MOVE)
+    assert run.wait(1000.0, run.world.nodes[4].raft.prs.is_in_membership_change)
+    run.cut.add((1, 4))  # It misses the Rollback.
+    ask(run.world, 1, 30.0, member_change=Change(kind=Change.ABORT))
+    answer = ask(run.world, 4, 30.0, member_change=Change(kind=Change.DEMOTE, id=3))
+    assert run.wait(1000.0, lambda: run.world.nodes[1].planned.request is not None)
+    with run.world.nodes[1].planned.holding():
+        heal(run)
+        assert run.wait(30_000.0, answer.has_come)
+    assert run.wait(5000.0, lambda: 3 in run.world.nodes[1].raft.prs.to_conf_state().learners)
+    assert (answer.error.code, answer.error.outcome) == (Code.NOT_MEMBER, Outcome.UNKNOWN)
