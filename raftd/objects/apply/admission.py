@@ -25,7 +25,7 @@ from raftd.objects.apply.samples import load_sample
 from raftd.objects.format import classes, placeholders, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, encode, parse, parse_text, text_of
-from raftd.objects.format.encoded import complete, defaults_in, fields_in
+from raftd.objects.format.encoded import complete, defaults_in, fields_in, row_filter
 from raftd.objects.format.features import (
     SCHEMAS_VERSION,
     applying,
@@ -34,11 +34,12 @@ from raftd.objects.format.features import (
     using_schemas,
 )
 from raftd.objects.format.instances import Stored, normalize, tried
+from raftd.objects.format.keys import corrected_key
 from raftd.objects.format.namespaces import members_of
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
-from raftd.objects.format.tables import Table
+from raftd.objects.format.tables import STAMP, Table, sets_in
 from raftd.objects.state.base import layout
 from raftd.objects.state.shapes import SHAPES, own_shape
 from raftd.objects.state.state import State
@@ -147,6 +148,34 @@ class _Admission(Inspection):
                 yield from self._name_clashes(form, schema, own[name])
         # Last, since the removal of a member that is still in use has better advice.
         yield from defaults.failures({name: own[name] for name in declared.keys() & own.keys()})
+        for name, schema in self._recorded.items():
+            if name in own and schema.family in schemas.RECORDS:
+                for key in sorted(own[name].parts.keys() - schema.parts.keys()):
+                    yield self._changed_key(name, key, common.schema(name))
+
+    def _changed_key(self, name: str, field: str, own: Schema) -> str:
+        """Look for an item of a set that stores the name of a new field, and gets another key."""
+        schema, may_have = self._recorded[name], row_filter(name, f'"{field}":' * field.isascii())
+        later = {**self._recorded, name: schemas.successor(name, schema, [own]) or schema}
+
+        def trial(path: str, key: str, row: bytes) -> str:
+            for recorded in self._recorded, later:
+                with using_schemas(recorded):
+                    if tried(corrected_key, key, row) not in (key, None):
+                        return (
+                            f"an item of {path} already stores {name}.{field}, as an attribute or a"
+                            " former field, so lookups would miss it with the new field; give the"
+                            " field another name, or first remove those items"
+                        )
+            return ""
+
+        found = (
+            without_objects(trial, path, key, row)
+            for path in sets_in(self._tables, self._state.objects[""]._raftd_marker)
+            for key, row in self._tables[path].rows.items()
+            if may_have(row) and any(field in one for one in fields_in(row[STAMP.size :], name))
+        )
+        return next(filter(None, found), "")
 
     def _returning(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         """Check a class or a field that no member has had for a while; its values have stayed."""

@@ -56,8 +56,42 @@ _OUTER_FIELDS = (
     "if NEW: part: object = made(lambda: Inner(tags=Inner()))",
 )
 
+_STORED_NAME = """
+import dataclasses, pydantic, raftd, typing
+
+@raftd.storable
+{}
+    id: int = 0
+    if DEFAULT: size: int = DEFAULT
+
+@raftd.storable
+@dataclasses.dataclass(frozen=True)
+class Outer:
+    part: object = dataclasses.field(hash=False)
+
+class Root(raftd.Replicated):
+    def __init__(self): self.seen = raftd.ReplicatedSet()
+    @raftd.replicated
+    def make(self, size):
+        inner = Inner(size=size) if DEFAULT else Inner()
+        if not DEFAULT: vars(inner)["size"] = size
+        self.seen.add({})
+    @raftd.replicated
+    def finds(self): return all(each in self.seen for each in self.seen)
+"""
+_WITH_ATTRIBUTES = _HEADS[0], "@dataclasses.dataclass(eq=False)\nclass Inner:"
+_ITEMS = "inner", "Outer(inner)", "Outer({'a': inner})"
+
 
 def trials():
+    stored = [
+        *product(_WITH_ATTRIBUTES, [0]),
+        *product((*_HEADS, "class Inner(typing.NamedTuple):"), (1, 2)),
+    ]
+    for (head, default), item, size in product(stored, _ITEMS, (1, 2)):
+        if CLUSTER_VERSION >= 4:
+            each = head, item, size, default
+            yield "{!r} in {} stores {}, with the default {}.".format(*each), run_stored_name, each
     for each in product(_HEADS, _INNER_DEFAULTS, _OUTER_FIELDS):
         yield "A canary has {!r} with {}, and '{}'.".format(*each), run, each
     for each in product(_HEADS, _INNER_DEFAULTS, _OUTER_FIELDS[:2]) if CLUSTER_VERSION >= 4 else ():
@@ -96,6 +130,29 @@ def run_return(*parts):
         return
     if not cluster.call(node, "drain"):
         raise Wrong("a set misses its item")
+
+
+def run_stored_name(head, item, size, default):
+    """An item has the name of a new field: as an attribute, or from before the first schema."""
+    first, old, new = (f"DEFAULT = {n}{_STORED_NAME.format(head, item)}" for n in (default, 0, 1))
+    cluster = Cluster(first, 3)
+    cluster.call(node := cluster.nodes[0], "make", size)
+    roll(cluster, old)
+    cluster.raise_version(4)
+    _correct_keys(cluster, node)
+    disk = node.checkpoint()
+    try:
+        node.start(Program(new), disk)
+    except Refused:
+        if size == default == 1:
+            raise
+        node.start(Program(old), disk)
+        cluster.call(node, "seen.clear")
+    for node in cluster.nodes * 2:
+        node.start(Program(new), node.checkpoint())
+        cluster.prepare(node)
+        if not cluster.call(node, "finds"):
+            raise Wrong("a set misses its item")
 
 
 def _correct_keys(cluster, node):
