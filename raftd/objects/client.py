@@ -14,9 +14,10 @@ from raftd.objects.calling.methods import check_timeout
 from raftd.objects.calling.node_client import NodeClient
 from raftd.objects.calling.retries import Retries, Steps, result_of, send_call
 from raftd.objects.format import classes
-from raftd.objects.format.batch import EMPTY_BATCH
+from raftd.objects.format.batch import EMPTY_BATCH, batch_needing
 from raftd.objects.format.calls import ObjectCall, checksum_in, outcome, schemas_id_in
 from raftd.objects.format.codec import parse_text, text_of
+from raftd.objects.format.encoded import dataclass_fields
 from raftd.objects.format.features import ROWS_VERSION, features_at
 from raftd.objects.format.schemas import Schema, conflict, for_new_instances
 from raftd.objects.proxy import RemoteRoute, make_proxies
@@ -178,15 +179,18 @@ class _ClientLink(RemoteRoute):
         return call.for_machine(self._name).returning(lambda reply: reply)
 
     def check_classes(self, retries: Retries) -> Steps[None]:
-        try:
-            _, recorded = yield from self._fetch_schemas(False, retries)
-        except AttributeError:
-            recorded = {}  # A node of 0.3.0 has none.
+        recorded = yield from self._recorded(retries)
         for name, schema in recorded.items():
             form = classes.BY_NAME.get(name)
             if form and form.schema and (why := conflict(name, schema, form.schema)):
                 raise start_refusal(self._name, why)
         self.must_check = False
+
+    def _recorded(self, retries: Retries) -> Steps[_Schemas]:
+        try:
+            return (yield from self._fetch_schemas(False, retries))[1]
+        except AttributeError:
+            return {}  # A node of 0.3.0 has none.
 
     # --- calls --------------------------------------------------------------------------------
 
@@ -223,7 +227,26 @@ class _ClientLink(RemoteRoute):
             self._cluster_version = max(version, ROWS_VERSION)
         return self._cluster_version
 
+    def _require_fields(self, retries: Retries) -> Steps[None]:
+        """Have the node check the unrecorded fields of a call, which it would take for attributes.
+
+        The call cannot name them itself, since its idempotency key holds only for the same bytes.
+        """
+        fields = dataclass_fields(retries.call.args) | dataclass_fields(retries.call.kwargs)
+        _, known = self._schemas
+        if all(name in known and key in known[name].parts for name, key in fields):
+            return
+        known = yield from self._recorded(retries)
+        new = [
+            (name, key) for name, key in fields if name in known and key not in known[name].parts
+        ]
+        # A repetition stores nothing, and its first attempt may be older than the schema.
+        if new and (yield from self._look_up(retries.key, retries)) is None:
+            check = admin.propose(batch_needing(new), admin.new_key(), timeout=retries.seconds)
+            yield self._request(check)
+
     def send(self, retries: Retries, command: bytes) -> Steps[bytes | None]:
+        yield from self._require_fields(retries)
         reply = yield self._request(admin.propose(command, retries.key, timeout=retries.seconds))
         result: bytes = reply.result
         if (checksum := checksum_in(result)) is not None:
@@ -235,7 +258,10 @@ class _ClientLink(RemoteRoute):
         return (yield self._request(proposal))
 
     def look_up_batch(self, retries: Retries) -> Steps[tuple[bytes | None, bool] | None]:
-        reply = yield admin.outcome(retries.batch_key, timeout=retries.seconds)
+        return self._look_up(retries.batch_key, retries)
+
+    def _look_up(self, key: str, retries: Retries) -> Steps[tuple[bytes | None, bool] | None]:
+        reply = yield admin.outcome(key, timeout=retries.seconds)
         is_known = reply.state in ("applied", "refused")
         return (reply.result, reply.state == "applied") if is_known else None
 

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from raftctl.ports import free_port
-from tests.harness.processes import environment
+from tests.harness.processes import environment, wait_for
 
 _WORKER = """
 import asyncio, dataclasses, sys, raftd
@@ -27,14 +27,16 @@ for line in sys.stdin:
         print(repr(error), flush=True)
 """
 _USES = "jobs.set('a', Job('x'))", "jobs['a']", "asyncio.run(jobs.set.aio('a', Job('x')))"
+_WITH_TAGS = "['name', ('tags', list, dataclasses.field(default_factory=lambda: ['new']))]"
 
 
 @pytest.fixture
 def worker(tmp_path_factory):
     folder, address = tmp_path_factory.mktemp("w"), f"127.0.0.1:{free_port()}"
 
-    def start(fields, renamed=None, joins=False, added=()):
+    def start(fields, renamed=None, joins=False, added=(), **options):
         where = {"join": [address], "listen": address} if joins else {"peers": {1: address}}
+        where |= options
         source = _WORKER.format(fields=fields, renamed=renamed, where=where, added=added)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         process = subprocess.Popen(
@@ -86,3 +88,24 @@ def test_a_safe_change_serves_at_once(worker, host):
     assert renamed("node.start(), jobs['a'], node.is_host") == "(None, Job(title='tea'), False)"
     renamed("jobs.set('a', Job('milk'))")
     assert host("jobs['a']") == "Job(name='milk')"
+
+
+def test_a_new_field_is_not_stored_as_an_attribute(worker, host):
+    new = worker(_WITH_TAGS)
+    new("node.start()")
+    for expression in *_USES[::2], "jobs.set('a', value=[{1: Job('x', ['own'])}])":
+        assert "node 1 lacks Job.tags" in new(expression)
+    assert host("vars(jobs['a']), node.close()") == "({'name': 'tea'}, None)"
+    assert new("jobs.set('a', Job('x')), jobs['a'].tags, node.is_host") == "(None, ['new'], True)"
+
+
+def test_a_client_with_a_new_field_repeats_a_call_from_before_the_schema(worker):
+    host, new = worker(["name"], max_cluster_version=3, admin_socket="s"), worker(_WITH_TAGS)
+    host("node.start()")
+    new("(own := raftd.ObjectClient('s').connect(raftd.ReplicatedDict(), 'jobs')) is None")
+    once = "own.set.options(idempotency_key='once')('a', Job('x'))"
+    assert new(once) == "None"
+    host("jobs.clear(), node.close()")
+    worker(["name"], admin_socket="s")("node.start()")
+    wait_for("the schema", lambda: "lacks Job.tags" in new("own.set('b', Job('x'))"))
+    assert new(f"{once}, 'a' in own") == "(None, False)"

@@ -16,7 +16,7 @@ from raftd.objects.apply.admission import classes_within_keys
 from raftd.objects.apply.trials import try_values
 from raftd.objects.calling.local import capture
 from raftd.objects.format import classes, schemas
-from raftd.objects.format.batch import BATCH, BATCH_FEATURE, groups_in
+from raftd.objects.format.batch import BATCH, BATCH_FEATURE, fields_needed, groups_in
 from raftd.objects.format.calls import (
     COMMAND_DEPTH_MAX,
     INITIALIZE,
@@ -107,6 +107,8 @@ class Abilities:
                         Context().run(try_values, command)
                     if command.name == INITIALIZE and self._state.schemas:
                         command = command._replace(needs=self._needs_of_initial(command))
+                    if command.name == BATCH and command.kwargs:
+                        command = command._replace(needs=command.needs | fields_needed(command))
             except (ImportError, MemoryError) as error:  # It might stop every member.
                 raise Unreadable(f"a module or memory to decode an argument ({error!r})") from None
             except ValueError as error:

@@ -11,7 +11,7 @@ calls have not run, and their callers send them separately. From cluster version
 class of an exception has to fit, because its text may differ between members.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
@@ -25,7 +25,7 @@ from raftd.objects.format.calls import (
     is_failure,
     shortened,
 )
-from raftd.objects.format.codec import dump, encode, is_tagged, parse
+from raftd.objects.format.codec import Need, dump, encode, is_tagged, parse
 from raftd.state_machine.sessions import RESULT_BYTES_MAX
 
 BATCH: Final = "@batch"
@@ -70,6 +70,21 @@ def batch_command(
 
 EMPTY_BATCH: Final = batch_command((), (), 1)
 """Proposed with the key of a batch whose outcome is unknown, so that it cannot be applied later."""
+
+
+def batch_needing(fields: Iterable[tuple[str, str]]) -> bytes:
+    """Return an empty batch that is refused, or waits, like a call with these classes' fields."""
+    return dump([BATCH, [], {"fields": sorted(fields)}, []], utf8=False)
+
+
+def fields_needed(batch: Command) -> set[Need]:
+    """Return the needs of `batch_needing`. Applying ignores keywords, so none is malformed."""
+    needs: set[Need] = set()
+    for pair in given if type(given := batch.kwargs.get("fields")) is list else ():
+        match pair:
+            case [str(name), str(field)]:
+                needs.add(("class", name, field))
+    return needs
 
 
 def groups_in(command: Command) -> list[Group]:

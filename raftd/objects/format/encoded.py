@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from raftd.objects.format import instances
+from raftd.objects.format import classes, instances
 from raftd.objects.format.codec import CLASS_BYTES, EXACT_BYTES, TAG, TAG_BYTES, defaults_part, dump
 from raftd.objects.format.features import applying
 from raftd.objects.format.instances import Stored
@@ -61,6 +61,30 @@ def fields_in(row: bytes, name: str) -> list[dict[str, Any]]:
     with suppress(ValueError, TypeError, LookupError):  # Nothing has checked an undeclared class.
         scan(row.decode())
     return result
+
+
+def dataclass_fields(data: bytes) -> set[tuple[str, str]]:
+    """Return the classes and names in arguments that are fields of this program's dataclasses.
+
+    Those that are kept apart as defaults do not count, since a member need not know them.
+    """
+    fields: set[tuple[str, str]] = set()
+
+    def note(found: dict[str, Any]) -> dict[str, Any]:
+        match found.get(TAG):
+            case ["defaults", str(apart)] if TAG in apart:
+                scan(apart)
+            case ["class", [name, dict(given), *_]]:
+                if isinstance(form := classes.BY_NAME.get(name), classes.Dataclass):
+                    fields.update((name, key) for key in given.keys() & form.name_set)
+                if CARRIED in found:
+                    scan(found[CARRIED])
+        return found
+
+    if CLASS_BYTES in data:
+        scan = json.JSONDecoder(object_hook=note).decode
+        scan(data.decode())
+    return fields
 
 
 def row_filler(values: dict[str, dict[str, str]]) -> Callable[[bytes], bytes]:
