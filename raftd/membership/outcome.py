@@ -75,14 +75,15 @@ class Outcomes:
         if request.kind == Kind.FINALIZE:
             await self.until_ended(reply, deadline, view)
         elif request.kind == Kind.SET_ADDR:
-            await self._until(lambda: self._has_applied(reply.index), deadline)
+            cluster = self._node.cluster
+            await self._until(lambda: cluster.outside or self._has_applied(reply.index), deadline)
+            if not self._has_applied(reply.index):
+                raise removed_meanwhile(self._node.id)
             self.with_current_state(reply)
         elif request.kind != Kind.ABORT:
             await self._until(lambda: self._is_complete(request, reply), deadline, view)
             now = self._node.cluster.configuration()
-            is_own_removal = request.kind == Kind.REMOVE and request.id == self._node.id
-            is_removed = self._node.cluster.status is MemberStatus.REMOVED
-            if not (self._planned.reached(request, now) or (is_own_removal and is_removed)):
+            if not self._shows_success(request, reply, now):
                 self._require_removed_by(reply, now)
             self.with_current_state(reply)
         # Otherwise the reply is about voters that nobody has waited for.
@@ -91,13 +92,29 @@ class Outcomes:
         if request.kind not in (Kind.ABORT, Kind.SET_ADDR):
             await self.until_final(reply, deadline)
 
+    def _shows_success(
+        self, request: MemberChangeRequest, reply: MemberChangeReply, now: ConfState
+    ) -> bool:
+        """Return whether ``now``, the latest configuration known here, answers a request."""
+        node = self._node
+        if node.cluster.status is MemberStatus.LEFT_OUT:
+            return False  # No voter tells this node whether the change is final.
+        if node.cluster.status is MemberStatus.REMOVED:
+            if node.id in member_ids(now):
+                return False  # It is out of date, and may be older than the request.
+            if request.kind == Kind.REMOVE and request.id == node.id:
+                return True
+            if not _removes(reply, node.id):
+                return False  # The voters may have refused this node since before the change.
+        return self._planned.reached(request, now)
+
     async def until_final(self, reply: MemberChangeReply, deadline: float) -> None:
         """Wait until the voters of ``reply`` no longer need the former ones, whatever fails."""
         before, after = reply.before, reply.after
         same = {*(before.voters_outgoing or before.voters)} == {*after.voters}
         # A repeated command does not know the former voters.
         if not after.voters_outgoing and (reply.unchanged or not same):
-            await self._spread.until_known(after.index, after.voters, deadline)
+            await self._spread.until_known(after.index, after.voters, reply.addrs, deadline)
 
     def require_rolled_back(self, joint: ConfState) -> None:
         """Raise AdminError if the configuration ``joint`` was finalized, not rolled back."""
@@ -220,8 +237,7 @@ class Outcomes:
         members = {*now.voters}, {*now.learners, *now.learners_next}
         if now.voters_outgoing and node.id not in member_ids(now):  # The next change has begun.
             members = {*now.voters_outgoing}, {*now.learners_outgoing}
-        stays = node.id in (*after.voters, *after.learners, *after.learners_next)
-        if stays or members != ({*after.voters}, {*after.learners}):
+        if not _removes(reply, node.id) or members != ({*after.voters}, {*after.learners}):
             raise removed_meanwhile(node.id)
 
     async def _until(
@@ -248,18 +264,20 @@ class Outcomes:
     def with_current_state(self, reply: MemberChangeReply) -> MemberChangeReply:
         """Put the current configuration into ``reply``, and return it."""
         node = self._node
-        state, reply.phase = node.raft.prs.to_conf_state(), phase_of(node, self._planned)
-        if node.cluster.status is MemberStatus.REMOVED and state.voters_outgoing:
+        state, reply.phase = node.cluster.configuration(), phase_of(node, self._planned)
+        is_removed = node.cluster.status is MemberStatus.REMOVED
+        if is_removed and state.voters_outgoing and node.id in member_ids(state):
             # This node was removed by the change, and will not receive its last entry.
-            state = node.cluster.reported_config or ConfState(
-                voters=state.voters, learners=[*state.learners, *state.learners_next]
-            )
+            state = ConfState(voters=state.voters, learners=[*state.learners, *state.learners_next])
             reply.phase = "stable"
+        addresses = self._book.of(member_ids(state))
+        if not self._has_applied(reply.index):  # The leader's are later.
+            addresses.update(reply.addrs)
         reply.index, reply.term = state.config_index or reply.index, node.raft.term
         reply.after.CopyFrom(configuration_message(state))
         if not reply.HasField("before"):
             reply.before.CopyFrom(reply.after)
-        reply.addrs.update(self._book.of(member_ids(state)))
+        reply.addrs.update(addresses)
         return reply
 
     def preview_end(self, request: MemberChangeRequest, before: ConfState) -> MemberChangeReply:
@@ -273,6 +291,7 @@ class Outcomes:
             before=configuration_message(before),
             after=configuration_message(after),
             leader_leaves=node.id not in after.voters,
+            addrs=self._book.of(member_ids(after)),
         )
         judge_outcome(reply, node.cluster.facts(), {*after.voters})
         return reply
@@ -302,6 +321,14 @@ class Outcomes:
                 *learner_warnings(reply),
             ]
             reply.quorum_after.CopyFrom(again.quorum_after)
+
+
+def _removes(reply: MemberChangeReply, node_id: int) -> bool:
+    """Return whether a node is a member before the change in ``reply``, and not after it."""
+    before, after = reply.before, reply.after
+    former = *before.voters, *before.learners, *before.voters_outgoing, *before.learners_outgoing
+    staying = *after.voters, *after.learners, *after.learners_next
+    return node_id in former and node_id not in staying
 
 
 def _looks_aborted(reply: MemberChangeReply, now: ConfState) -> bool:

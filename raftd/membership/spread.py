@@ -7,7 +7,7 @@ that knows. A member applies a configuration only after it has flushed that comm
 
 import asyncio
 import contextlib
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from raft import majority
 from raftd.consensus.loop import RaftLoop
@@ -27,8 +27,13 @@ class Spread:
         self._book = book
         self._probe = probe
 
-    async def until_known(self, index: int, voters: Collection[int], deadline: float) -> None:
-        """Wait until a majority of ``voters`` has applied entry ``index``; or raise AdminError."""
+    async def until_known(
+        self, index: int, voters: Collection[int], addresses: Mapping[int, str], deadline: float
+    ) -> None:
+        """Wait until a majority of ``voters`` has applied entry ``index``; or raise AdminError.
+
+        ``addresses`` are those of the reply: a removed node may have missed a voter's addition.
+        """
         node, known = self._node, set[int]()
         asking: dict[int, asyncio.Task[None]] = {}
 
@@ -40,8 +45,9 @@ class Spread:
             if not node.cluster.outside:
                 known.update(voter for voter in voters if applied.get(voter, 0) >= index)
             elif not asking:
-                for voter, address in sorted(self._book.of(voters).items()):
-                    asking[voter] = asyncio.create_task(self._ask(voter, address, known))
+                where = {**self._book.of(voters), **addresses}
+                for voter in sorted(where.keys() & voters):
+                    asking[voter] = asyncio.create_task(self._ask(voter, where[voter], known))
             return len(known) >= majority(len(voters))
 
         try:

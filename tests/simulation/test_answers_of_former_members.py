@@ -1,0 +1,141 @@
+"""Answers of a node that has left the cluster, and has missed the steps of its request."""
+
+import pytest
+
+from raftwire.errors import Code, Outcome
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.simulation.operating.commands import ask
+from tests.simulation.test_combined import MOVE, NEW, OLD, REPLACE, apart, cluster, done, heal
+
+__all__ = ["cluster"]
+
+
+def _ask_and_cut_off(run, asked, **command):
+    """Cut a node off when it has the leader's answer, before any step."""
+    with run.world.nodes[1].planned.holding():
+        answer = ask(run.world, asked, 30.0, member_change=Change(**command))
+        _cut_off_when_answered(run, asked)
+    return answer
+
+
+def _cut_off_when_answered(run, asked):
+    relayed = run.world.nodes[asked].relays._waiting
+    assert run.wait(1000.0, lambda: relayed)
+    assert run.wait(5000.0, lambda: not relayed)
+    run.sever(apart([asked], run.world.nodes.keys() - {asked}))
+
+
+def _until_voters(run, at, voters):
+    """Return the configuration of node ``at`` as soon as it is stable with these voters."""
+    state = run.world.nodes[at].raft.prs.to_conf_state
+    assert run.wait(15_000.0, lambda: state().voters == [*voters] and not state().voters_outgoing)
+    return state()
+
+
+def _hide_commit(run, leader, voters):
+    """Let only the leader learn that the Finalize is committed; return its configuration."""
+    nodes = run.world.nodes
+
+    def has_finalize(node):
+        return node.raft.prs.to_conf_state().voters == [*voters] and node.engine.unapplied(
+            "FINALIZE"
+        )
+
+    assert run.wait(15_000.0, lambda: all(has_finalize(nodes[k]) for k in voters))
+    run.cut |= {(one, other) for one in nodes for other in voters if other != leader}
+    return _until_voters(run, leader, voters)
+
+
+def _refuse(run, node_id, config):
+    if config is not None:
+        del config.removed[:]  # As in the answer to a hello.
+    run.world.perform(node_id, lambda node: node.engine.turned_away(config))
+
+
+@pytest.mark.parametrize(
+    ("command", "voters"),
+    [
+        ({"kind": Change.REMOVE, "id": 3}, (1, 2)),
+        (REPLACE, (1, 2, 4)),
+        ({"kind": Change.CHANGE, **MOVE}, NEW),
+    ],
+    ids=["remove", "replace", "move"],
+)
+def test_a_removed_node_answers_with_the_new_members(cluster, command, voters):
+    run = cluster()
+    answer = _ask_and_cut_off(run, 3, **command)
+    config = _until_voters(run, voters[0], voters)
+    _refuse(run, 3, config)
+    heal(run)
+    assert run.wait(5000.0, answer.has_come)
+    reply = answer.response.member_change
+    assert (reply.after.voters, reply.index) == (config.voters, config.config_index)
+
+
+def test_done_is_final_at_a_node_that_has_missed_the_begin(cluster):
+    run = cluster()
+    answer = _ask_and_cut_off(run, 3, kind=Change.CHANGE, successor=4, **MOVE)
+    _refuse(run, 3, _hide_commit(run, 4, NEW))
+    if not run.wait(500.0, answer.has_come):
+        heal(run)
+    assert run.wait(10_000.0, answer.has_come)
+    assert answer.error is None
+    for node_id in (*OLD, 4):
+        run.kill(node_id)
+    heal(run)
+    assert run.serves(15_000.0)
+
+
+def test_a_refusal_without_the_members_leaves_the_outcome_unknown(cluster):
+    run = cluster()
+    answer = _ask_and_cut_off(run, 3, kind=Change.REMOVE, id=3)
+    _until_voters(run, 1, (1, 2))
+    _refuse(run, 3, None)
+    assert run.wait(1000.0, answer.has_come)
+    assert (answer.error.code, answer.error.outcome) == (Code.NOT_MEMBER, Outcome.UNKNOWN)
+
+
+def test_an_earlier_removal_does_not_show_that_the_voters_know_a_change(cluster):
+    run = cluster()
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    _until_voters(run, 4, OLD)
+    with run.world.nodes[1].planned.holding():
+        answer = _ask_and_cut_off(run, 4, kind=Change.DEMOTE, id=3)
+        done(run, 1, kind=Change.ABORT)
+    done(run, 1, kind=Change.REMOVE, id=4)
+    ask(run.world, 1, 30.0, member_change=Change(kind=Change.DEMOTE, id=3))
+    _refuse(run, 4, _hide_commit(run, 1, (1, 2)))
+    run.reconnect(4)
+    assert run.wait(500.0, answer.has_come)
+    assert (answer.error.code, answer.error.outcome) == (Code.NOT_MEMBER, Outcome.UNKNOWN)
+
+
+def _ask_during_its_abort(run, **command):
+    """Have newcomer 4 relay a request, and miss the Rollback that drops it."""
+    run.kill(5)
+    run.kill(6)
+    done(run, 1, kind=Change.CHANGE, unsafe=True, no_wait=True, **MOVE)
+    assert run.wait(1000.0, run.world.nodes[4].raft.prs.is_in_membership_change)
+    run.cut.add((1, 4))
+    leader = run.world.nodes[1]
+    ask(run.world, 1, 30.0, member_change=Change(kind=Change.ABORT))
+    answer = ask(run.world, 4, 30.0, member_change=Change(**command))
+    assert run.wait(1000.0, lambda: not leader.raft.prs.is_in_membership_change())
+    run.cut.clear()
+    _cut_off_when_answered(run, 4)
+    return answer
+
+
+@pytest.mark.parametrize(
+    ("command", "voters"),
+    [({"kind": Change.DEMOTE}, (1, 2)), ({"kind": Change.SET_ADDR, "addr": "host3"}, OLD)],
+    ids=["demote", "set-addr"],
+)
+def test_a_node_that_is_left_out_answers_at_once_that_it_cannot_tell(cluster, command, voters):
+    run = cluster(delay_ms=10.0)
+    answer = _ask_during_its_abort(run, id=3, **command)
+    config = _until_voters(run, 1, voters)
+    run.world.perform(4, lambda node: node.engine.left_out(config))
+    assert run.wait(1000.0, answer.has_come)
+    assert answer.response is None
+    assert answer.error.outcome is Outcome.UNKNOWN
