@@ -76,12 +76,14 @@ class Checks:
         joint = bool(now.voters_outgoing)
         ends = request.kind in (Kind.ABORT, Kind.FINALIZE)
         facts, proposed = self._node.cluster.facts(), frozenset[int]()
+        movable = self._book.of(member_ids(now))  # The addresses that the request can correct.
         if request.kind == Kind.ABORT and self._planned.request and not joint:
             check_expected_config(request, now)
             reply = self._outcomes.with_current_state(MemberChangeReply())
         elif ends or (joint and request.kind == Kind.CHANGE and leads_to(request, now)):
             reply = self._outcomes.preview_end(request, self.joint_to_end(request))
             proposed = frozenset(() if request.kind == Kind.ABORT else now.voters)
+            movable = self._book.of({*reply.after.voters, *reply.after.learners})
         elif self.continues(request, now):
             reply = self._outcomes.preview_end(request, now)
             proposed = frozenset(now.voters)
@@ -99,25 +101,16 @@ class Checks:
             reply = self.preview(request, now, target, facts)
             reply.addrs.update(addresses)
             proposed = target.voters
+            if (plan := self._planned.request) is not None:
+                movable |= {k: plan.addrs[k] for k in new if k in plan.addrs}
         if proposed and not request.unsafe and (waits := obstacles(facts, proposed)):
             reply.warnings.append(f"the change would wait: {in_text(waits.values())}")
-        if not ends and request.kind != Kind.SET_ADDR:
-            self._describe_corrections(request, reply)
+        if not ends:
+            _describe_corrections(request, reply, movable)
         reply.dry_run = True
         if request.kind in (Kind.ADD, Kind.ADD_LEARNER, Kind.ADD_VOTER):
             reply.started = self._addresses.is_started(request.id)
         return reply
-
-    def _describe_corrections(self, request: MemberChangeRequest, reply: MemberChangeReply) -> None:
-        """Put into ``reply`` the addresses that a request would change, of members that stay."""
-        after = reply.after
-        present = self._book.of({*after.voters, *after.learners, *after.learners_next})
-        for node_id, address in sorted(addresses_in(request).items()):
-            if present.get(node_id, address) != address:
-                reply.addrs[node_id] = address
-                reply.warnings.append(
-                    f"the address of node {node_id} would be changed to {address}"
-                )
 
     def reply_to_begun(self, request: MemberChangeRequest, now: ConfState) -> MemberChangeReply:
         """Return the reply to a request that needs no entry."""
@@ -254,6 +247,16 @@ def judge_change(
         awaited -= facts.missing.keys()
     reply.quorum_before.CopyFrom(quorum_of(facts, present))
     judge_outcome(reply, facts, voters, awaited)
+
+
+def _describe_corrections(
+    request: MemberChangeRequest, reply: MemberChangeReply, present: dict[int, str]
+) -> None:
+    """Put into ``reply`` the addresses of a request that would replace ``present`` ones."""
+    for node_id, address in sorted(addresses_in(request).items()):
+        if present.get(node_id, address) != address:
+            reply.addrs[node_id] = address
+            reply.warnings.append(f"the address of node {node_id} would be changed to {address}")
 
 
 def _require_new_voters(new: Collection[int], facts: Facts) -> None:

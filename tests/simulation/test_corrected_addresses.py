@@ -184,3 +184,38 @@ def test_a_removed_node_that_misses_the_finalize_names_the_demoted_voter(cluster
     node = run.world.nodes[3]
     node.engine.cluster.removed_by_peer(None)
     assert node.membership.outcomes.with_current_state(reply).after.learners == [2]
+
+
+@pytest.mark.parametrize(
+    ("earlier", "kind"),
+    [(None, Change.BEGIN), (Change.BEGIN, Change.BEGIN), (Change.BEGIN, Change.CHANGE)],
+)
+def test_a_dry_run_foresees_the_address_of_a_member_that_leaves(cluster, earlier, kind):
+    run = cluster()
+    if earlier:
+        done(run, 1, kind=earlier, voters=[1, 2])
+    command = {"kind": kind, "voters": [1, 2], "addrs": {3: "new"}}
+    warnings = done(run, 1, dry_run=True, **command).warnings
+    is_set = done(run, 1, **command).addrs.get(3) == "new"
+    assert ("the address of node 3 would be changed to new" in warnings) == is_set
+
+
+def test_a_dry_run_shows_the_corrected_address_of_a_planned_newcomer(cluster):
+    run, command = cluster(), {"kind": Change.ADD_LEARNER, "id": 4}
+    with run.world.nodes[1].planned.holding():
+        done(run, 1, addr="host4", no_wait=True, **command)
+        reply = done(run, 1, addr="new", dry_run=True, **command)
+    assert "the address of node 4 would be changed to new" in reply.warnings
+
+
+def test_a_dry_run_of_set_addr_shows_the_address(run):
+    assert done(run, 1, kind=Change.SET_ADDR, id=4, addr="new", dry_run=True).addrs[4] == "new"
+
+
+def test_a_dry_run_during_the_joint_step_has_the_addresses_for_the_start_command(cluster):
+    run, command = cluster(), {"kind": Change.ADD_LEARNER, "id": 4, "addr": "host4"}
+    leader = run.world.nodes[1]
+    done(run, 1, no_wait=True, **command)
+    assert run.wait(1000.0, leader.raft.prs.is_in_membership_change)
+    with leader.planned.holding():
+        assert done(run, 1, dry_run=True, **command).addrs == leader.book.replicated
