@@ -33,6 +33,7 @@ _COMMAND_SECONDS = (1.0, 6.0)
 _HASTY_SECONDS = (0.02, 0.1, 1.0, 6.0, 6.0, 6.0)
 """The short ones end while the command's entry is in flight."""
 _PROBE_SECONDS = (0.0, 0.02, 0.2, 1.0)
+_POLL_MS = 5.0
 _RIVALS = (0, 0, 4, 12)
 """Commands in a storm that a second operator sends just after those of the first."""
 _TOO_LATE = (Code.CONF_PENDING, Code.NOT_JOINT, Code.CANCELLED, Code.ALREADY_JOINT)
@@ -216,17 +217,32 @@ class Operator(Mechanism):
         before = _Before(self._conf(), self._plan(), self.run.now + 760 * seconds)
         then = partial(self._answered, command, self._changes, before)
         self.run.ask(node_id, seconds, then, member_change=command)
-        if "handicaps" in self.run.mechanisms and self.rng.random() < 0.15:
+        chance = self.rng.random() if "handicaps" in self.run.mechanisms else 1.0
+        if chance < 0.15:
             self.later(self.run.between((0.0, 60.0)), partial(self._lose_answer, node_id))
+        elif chance < 0.3 and not self.world.nodes[node_id].raft.is_leader():
+            self.later(_POLL_MS, partial(self._miss_steps, node_id))
+
+    def _miss_steps(self, node_id):
+        """The member that has passed a command on gets the answer, and then nothing for a while."""
+        node = self.world.nodes[node_id]
+        if node.up and node.relays._waiting:
+            self.later(_POLL_MS, partial(self._miss_steps, node_id))
+        elif node.up:
+            self.run.tell(f"cut {node_id} off")
+            self._cut_off(node_id)
 
     def _lose_answer(self, node_id):
         """The member that has passed a command on loses its connections, and so repeats it."""
+        self.run.tell(f"freeze {node_id}, and cut it off")
+        self.run.freeze(node_id)
+        self._cut_off(node_id)
+        self.after_fault()
+
+    def _cut_off(self, node_id):
         run, others = self.run, self.world.nodes.keys() - {node_id}
-        run.tell(f"freeze {node_id}, and cut it off")
-        run.freeze(node_id)
         run.sever({link for other in others for link in ((node_id, other), (other, node_id))})
         self.later(run.between((1000.0, 4000.0)), partial(run.mend, node_id))
-        self.after_fault()
 
     def _is_only_change(self, number):
         """Return whether no other command than this one can begin or finish a change."""

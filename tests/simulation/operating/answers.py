@@ -6,7 +6,8 @@ outcome claims nothing. The checks, by their ids:
 ``answer_done``
     After a success, the members were as requested; after "nothing to do", with no plan against it.
     After ABORTED no change was in progress, and the last one was given up. After FINALIZED the
-    last joint configuration was finalized.
+    last joint configuration was finalized. The reply shows the members of that moment, or later
+    ones.
 ``answer_refused``
     Each plan, cancellation and Rollback comes from a command that is never answered "not applied",
     except that a plan which was given up may be CANCELLED. A leader says that of a change in
@@ -20,6 +21,7 @@ outcome claims nothing. The checks, by their ids:
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from itertools import dropwhile
 
 from raftd.storage.entry_text import change_in_words
 from raftwire.errors import Code, Outcome
@@ -87,9 +89,13 @@ class AnswerChecker:
             if self._admits_unknown_role(sent.command, reply):
                 gone = {sent.command.id}
                 states = [replace(one, removed_voters=one.removed_voters - gone) for one in states]
-            if not any(_is_done(sent.command, reply, state) for state in states):
+            since = [*dropwhile(lambda state: not _is_done(sent.command, reply, state), states)]
+            if not since:
                 told = "nothing to do" if reply.unchanged else "done"
                 raise self._run.violation("answer_done", f"{words}: {told}, which was never true")
+            # Without the wait, the reply is a preview.
+            if not (sent.command.no_wait or any(_shows(reply, state.conf) for state in since)):
+                raise self._run.violation("answer_done", f"{words}: done, with wrong members")
         elif error.outcome is Outcome.NOT_APPLIED:
             sent.refusal = error.code
             if not _is_rightly_refused(sent, states):
@@ -154,6 +160,12 @@ def _is_done(command, reply, state):
     if command.kind == Change.FINALIZE:
         return not state.conf.joint and state.last_joint_end == FINALIZE
     return state.satisfies(command)
+
+
+def _shows(reply, conf):
+    after = reply.after
+    groups = after.voters, after.learners, after.voters_outgoing, after.learners_next
+    return tuple(tuple(sorted(group)) for group in groups) == conf.canonical()[: len(groups)]
 
 
 def _is_rightly_refused(sent, states):
