@@ -141,6 +141,8 @@ class _Admission(Inspection):
             for key, part in own[name].parts.items() if schema.hashing else ():
                 if key not in schema.parts and part.default and part.default[0] in "[{":
                     yield self._broken_hash(name, key)
+                if key not in schema.parts and part.is_compared and part.is_hashed:
+                    yield self._unhashable_value(name, key)
             for key in own[name].parts if schema.family == schemas.OPEN_MODEL else ():
                 if key not in schema.parts or schema.parts[key].is_retired:
                     yield self._hidden_extra(name, key)
@@ -150,20 +152,24 @@ class _Admission(Inspection):
         yield from defaults.failures({name: own[name] for name in declared.keys() & own.keys()})
         for name, schema in self._recorded.items():
             if name in own and schema.family in schemas.RECORDS:
-                for key in sorted(own[name].parts.keys() - schema.parts.keys()):
-                    yield self._changed_key(name, key, common.schema(name))
+                yield self._changed_key(name, common.schema(name))
 
-    def _changed_key(self, name: str, field: str, own: Schema) -> str:
+    def _changed_key(self, name: str, own: Schema) -> str:
         """Look for an item of a set that stores the name of a new field, and gets another key."""
-        schema, may_have = self._recorded[name], row_filter(name, f'"{field}":' * field.isascii())
+        schema = self._recorded[name]
+        if not (new := own.parts.keys() - schema.parts.keys()):
+            return ""
+        tests = [row_filter(name, f'"{field}":') for field in new]
         later = {**self._recorded, name: schemas.successor(name, schema, [own]) or schema}
 
         def trial(path: str, key: str, row: bytes) -> str:
-            for recorded in self._recorded, later:
+            stored = new.intersection(chain(*fields_in(row[STAMP.size :], name)))
+            for recorded in (self._recorded, later) if stored else ():
                 with using_schemas(recorded):
                     if tried(corrected_key, key, row) not in (key, None):
+                        fields = " and ".join(f"{name}.{field}" for field in sorted(stored))
                         return (
-                            f"an item of {path} already stores {name}.{field}, as an attribute or a"
+                            f"an item of {path} already stores {fields}, as an attribute or a"
                             " former field, so lookups would miss it with the new field; give the"
                             " field another name, or first remove those items"
                         )
@@ -173,7 +179,7 @@ class _Admission(Inspection):
             without_objects(trial, path, key, row)
             for path in sets_in(self._tables, self._state.objects[""]._raftd_marker)
             for key, row in self._tables[path].rows.items()
-            if may_have(row) and any(field in one for one in fields_in(row[STAMP.size :], name))
+            if any(may_have(row) for may_have in tests)
         )
         return next(filter(None, found), "")
 
@@ -346,6 +352,26 @@ class _Admission(Inspection):
                     f" ({error}); use a tuple or a frozenset, or give the field hash=False"
                 )
         return ""
+
+    def _unhashable_value(self, name: str, key: str) -> str:
+        """Try the plain sets and keys that already store the name of a new field."""
+
+        def trial(where: str, text: bytes) -> str:
+            if tried(decode, text) is not None:
+                return ""
+            return (
+                f"a set or a key in {where} already stores {name}.{key}, as an attribute or a"
+                " former field, and cannot be read with the new field; give the field hash=False or"
+                " another name, or first remove those values"
+            )
+
+        found = (
+            without_objects(trial, where, text)
+            for where, text, _ in self._rows(name, f'"{key}":')
+            if any(is_key for _, is_key in walk(parse(text), name, False))
+            if any(key in one for one in fields_in(text, name))
+        )
+        return next(filter(None, found), "")
 
     def _renamed_class(self, name: str, schema: Schema) -> str:
         in_use = {key for key, part in schema.parts.items() if not part.is_retired}

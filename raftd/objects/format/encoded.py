@@ -40,7 +40,8 @@ def defaults_in(data: bytes) -> list[bytes]:
 def row_filter(name: str, containing: str = "") -> Callable[[bytes], bool]:
     """Return a quick test for the rows that may have an instance of a class, and this text."""
     # Instances among the defaults of another one are escaped, once for each level.
-    texts = '["class",[' + (json.dumps(name) if name.isascii() else ""), containing
+    # Text beyond ASCII is escaped in some rows, and in all defaults, so it is not searched.
+    texts = '["class",[' + json.dumps(name) * name.isascii(), containing * containing.isascii()
     start, more = (each.encode().replace(b"\\", b"") for each in texts)
     return lambda row: start in (plain := row.replace(b"\\", b"")) and more in plain
 
