@@ -3,6 +3,7 @@
 import secrets
 from collections import OrderedDict
 from collections.abc import Iterator
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -15,7 +16,7 @@ from raftd.objects.format.calls import (
     success_in_fragments,
 )
 from raftd.objects.format.codec import encode
-from raftd.objects.format.instances import as_unstored
+from raftd.objects.format.instances import as_answer, as_unstored
 from raftd.objects.state.runner import ATTRIBUTE, find_read, listing_at, run_read
 from raftd.objects.state.state import State
 from raftd.state_machine.interface import CommandRefused
@@ -71,7 +72,7 @@ class Queries:
             call = as_unstored(lambda: parse_command(request[1:], is_read=True))
             answer = _Answer(self._read(call))
         except Exception as error:
-            answer = _Answer(iter([failure(error, self._state.schemas_id)]))
+            answer = _Answer(iter([as_answer(partial(failure, error, self._state.schemas_id))]))
         chunk, is_last = answer.next_chunk()
         return chunk if is_last else self._keep(secrets.token_hex(8).encode(), answer, chunk)
 
@@ -94,4 +95,5 @@ class Queries:
             return success_in_fragments(listing.json(), state.schemas_id)
         value = run_read(state, call.name, call.args, call.kwargs)
         where = f"the result of {call.name}"
-        return iter([success(encode(value, where, quiet=True, exact=call.exact), state.schemas_id)])
+        data = as_answer(lambda: encode(value, where, quiet=True, exact=call.exact))
+        return iter([success(data, state.schemas_id)])

@@ -104,6 +104,9 @@ class _Applying(threading.local):
     reads_unstored = False
     """It is decoding a value that no row or entry has; see `instances.as_unstored`."""
 
+    writes_answer = False
+    """It is encoding the answer to a client's read; see `instances.as_answer`."""
+
     probes_defaults = False
     """It is trying factories or hooks before the data is loaded; see `probing_defaults`."""
 

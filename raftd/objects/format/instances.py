@@ -83,6 +83,10 @@ def write(
         return Stored(form.name, data, {NAMES: flags} if is_named else {})
     if schema is not None and isinstance(form, classes.Record):
         data = _recorded_fields(form, data, carried.carried_by(value), schema, text, parse)
+    elif applying.writes_answer and isinstance(form, classes.Record):
+        schema = applying.schemas.get(form.name)
+        if schema is not None:
+            _drop_new_defaults(form, data, carried.carried_by(value), schema, text, parse)
     return Stored(form.name, data, {})
 
 
@@ -209,6 +213,18 @@ def _recorded_fields(
                     " next rollback, let it use dataclasses.replace, _replace or model_copy)"
                 )
             data[name] = new_value(part.default, parse)
+    _drop_new_defaults(form, data, kept, schema, text, parse)
+    return data
+
+
+def _drop_new_defaults(
+    form: classes.Record,
+    data: dict[str, Any],
+    kept: carried.Carried,
+    schema: Schema,
+    text: Text,
+    parse: Parse,
+) -> None:
     for name in form.names:
         # Members that lack a new field do not write it either.
         is_new = name not in schema.parts and name not in kept.values and name in data
@@ -216,7 +232,6 @@ def _recorded_fields(
             del data[name]
             if classes.FIELDS_SET in data:
                 data[classes.FIELDS_SET] = [k for k in data[classes.FIELDS_SET] if k != name]
-    return data
 
 
 def initial_value(
@@ -263,6 +278,18 @@ def as_unstored(decode: Callable[..., Any], *args: Any) -> Any:
         return decode(*args)
     finally:
         applying.reads_unstored = outer
+
+
+def as_answer(encode: Callable[[], bytes]) -> bytes:
+    """Encode a value for a client without the unrecorded fields that a row would lack.
+
+    A client without such a field would take it for an attribute, and write it back as that.
+    """
+    outer, applying.writes_answer = applying.writes_answer, True
+    try:
+        return encode()
+    finally:
+        applying.writes_answer = outer
 
 
 def _bit(flag: str | int, schema: Schema) -> int:

@@ -40,6 +40,10 @@ class Root(raftd.Replicated):
         self.last = list(self.seen)
     @raftd.replicated
     def drain(self): return all(map(self.seen.discard, list(self.seen)))
+    @raftd.readonly
+    def look(self, fails):
+        if fails: raise LookupError(*self.last)
+        return self.last
 """
 _HEADS = (
     "@dataclasses.dataclass(frozen=True)\nclass Inner:",
@@ -114,6 +118,24 @@ def run(*parts):
             for each in item, *getattr(root, name):
                 if not all(found := _lookups(cluster, node, name, each)):
                     raise Wrong(f"{name} misses {each}: {found}")
+        if CLUSTER_VERSION >= 4 and at < 2:
+            _check_older_client(cluster, node, cluster.nodes[2])
+
+
+def _check_older_client(cluster, node, older):
+    """It must get the same values from both releases, since it may write them back."""
+
+    def read(member, fails):
+        call = ObjectCall(member.program.enter().Root.look._raftd_spec, "", (fails,), {})
+        try:
+            found = cluster.outcome(older, member.machine.query(None, READ + call.command()))
+        except LookupError as error:
+            found = error.args
+        return cluster.command(older, "seen.update", list(found))
+
+    for fails in False, True:
+        if (command := read(node, fails)) != read(older, fails):
+            raise Wrong(f"an older client would send {command}")
 
 
 def run_return(*parts):
