@@ -179,18 +179,15 @@ class _ClientLink(RemoteRoute):
         return call.for_machine(self._name).returning(lambda reply: reply)
 
     def check_classes(self, retries: Retries) -> Steps[None]:
-        recorded = yield from self._recorded(retries)
+        try:
+            _, recorded = yield from self._fetch_schemas(False, retries)
+        except AttributeError:
+            recorded = {}  # A node of 0.3.0 has none.
         for name, schema in recorded.items():
             form = classes.BY_NAME.get(name)
             if form and form.schema and (why := conflict(name, schema, form.schema)):
                 raise start_refusal(self._name, why)
         self.must_check = False
-
-    def _recorded(self, retries: Retries) -> Steps[_Schemas]:
-        try:
-            return (yield from self._fetch_schemas(False, retries))[1]
-        except AttributeError:
-            return {}  # A node of 0.3.0 has none.
 
     # --- calls --------------------------------------------------------------------------------
 
@@ -227,27 +224,13 @@ class _ClientLink(RemoteRoute):
             self._cluster_version = max(version, ROWS_VERSION)
         return self._cluster_version
 
-    def _require_fields(self, retries: Retries) -> Steps[None]:
-        """Have the node check the unrecorded fields of a call, which it would take for attributes.
-
-        The call cannot name them itself, since its idempotency key holds only for the same bytes.
-        """
-        fields = dataclass_fields(retries.call.args) | dataclass_fields(retries.call.kwargs)
-        _, known = self._schemas
-        if all(name in known and key in known[name].parts for name, key in fields):
-            return
-        known = yield from self._recorded(retries)
-        new = [
-            (name, key) for name, key in fields if name in known and key not in known[name].parts
-        ]
-        # A repetition stores nothing, and its first attempt may be older than the schema.
-        if new and (yield from self._look_up(retries.key, retries)) is None:
-            check = admin.propose(batch_needing(new), admin.new_key(), timeout=retries.seconds)
-            yield self._request(check)
-
     def send(self, retries: Retries, command: bytes) -> Steps[bytes | None]:
-        yield from self._require_fields(retries)
-        reply = yield self._request(admin.propose(command, retries.key, timeout=retries.seconds))
+        proposal = admin.propose(command, retries.key, timeout=retries.seconds)
+        # A node would take a field that it lacks for an attribute. The command cannot name the
+        # fields itself, since its idempotency key holds only for the same bytes.
+        if fields := dataclass_fields(retries.call.args) | dataclass_fields(retries.call.kwargs):
+            proposal.request.propose.prerequisite = batch_needing(fields)
+        reply = yield self._request(proposal)
         result: bytes = reply.result
         if (checksum := checksum_in(result)) is not None:
             self._seen = self._node_id, reply.index, checksum
@@ -258,10 +241,7 @@ class _ClientLink(RemoteRoute):
         return (yield self._request(proposal))
 
     def look_up_batch(self, retries: Retries) -> Steps[tuple[bytes | None, bool] | None]:
-        return self._look_up(retries.batch_key, retries)
-
-    def _look_up(self, key: str, retries: Retries) -> Steps[tuple[bytes | None, bool] | None]:
-        reply = yield admin.outcome(key, timeout=retries.seconds)
+        reply = yield admin.outcome(retries.batch_key, timeout=retries.seconds)
         is_known = reply.state in ("applied", "refused")
         return (reply.result, reply.state == "applied") if is_known else None
 

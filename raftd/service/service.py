@@ -40,7 +40,7 @@ from raftd.state_machine.interface import MachineError
 from raftd.state_machine.kv.commands import recorded_at
 from raftd.state_machine.kv.machine import KvMachine
 from raftd.state_machine.registry import BUILT_IN
-from raftd.storage.cluster_settings import NAMED_MACHINES_VERSION
+from raftd.storage.cluster_settings import NAMED_MACHINES_VERSION, PREREQUISITES_VERSION
 from raftd.storage.kvstore import StoreClosed, StoreError
 from raftd.telemetry.logger import Log
 from raftwire import limits
@@ -294,6 +294,8 @@ class Service(Relaying):
         client: Client = CallbackClient() if propose.wait == _WAIT_NONE else caller
         if propose.noop:
             refused = self._propose_noop(client, request)
+        elif propose.prerequisite and (unmet := self._check_prerequisite(request)) is not None:
+            refused = unmet
         else:
             name, seconds = request.state_machine, seconds_within(request.deadline_ms)
             refused = self._node.propose(client, request.id, data, key, seconds, name, expect_index)
@@ -307,6 +309,16 @@ class Service(Relaying):
             response.propose.outcome = _SUBMITTED  # type: ignore[assignment]
             caller.send(response)
         return refused
+
+    def _check_prerequisite(self, request: Request) -> AdminError | None:
+        member, propose = self.member, request.propose
+        if member.versions.current < PREREQUISITES_VERSION:
+            return None
+        refusal = member.versions.check(request.state_machine, propose.prerequisite)
+        # A repetition stores nothing, and must get the first result.
+        if refusal is None or member.applier.sessions.lookup(propose.key.encode()) is not None:
+            return None
+        return refusal
 
     def _repeated(self, request: Request) -> Applied | None:
         """Return the first result of a proposal that was applied with its idempotency key.

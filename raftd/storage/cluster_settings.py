@@ -31,6 +31,8 @@ UNREADABLE_TXN_VERSION: Final = 4
 """A transaction of ``kv`` that cannot be parsed is not taken for a delete of release 0.1a."""
 LONG_LOOKUPS_VERSION: Final = 4
 """Revoking a lease pays more for long keys, and so deletes fewer of them in one step."""
+PREREQUISITES_VERSION: Final = 4
+"""A proposal is refused if its prerequisite would be."""
 STANDING_VERSION: Final = 4
 """Every release that opens the data records where its state was copied from."""
 

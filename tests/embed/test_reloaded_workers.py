@@ -20,6 +20,8 @@ objects = {{name: raftd.ReplicatedDict() for name in {added}}} | {{"jobs": jobs}
 node = raftd.SharedNode(
     1, data_dir="data", objects=objects, election_timeout=0.2, heartbeat=0.02, **{where}
 )
+async def gather(calls):
+    await asyncio.gather(*calls)
 for line in sys.stdin:
     try:
         print(eval(line), flush=True)
@@ -109,3 +111,12 @@ def test_a_client_with_a_new_field_repeats_a_call_from_before_the_schema(worker)
     worker(["name"], admin_socket="s")("node.start()")
     wait_for("the schema", lambda: "lacks Job.tags" in new("own.set('b', Job('x'))"))
     assert new(f"{once}, 'a' in own") == "(None, False)"
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_the_check_of_fields_keeps_the_order_of_concurrent_calls(worker, version):
+    host, client = (worker(["name"], max_cluster_version=version) for _ in range(2))
+    host("node.start()")
+    client("node.start(), jobs.clear()")
+    client("asyncio.run(gather(jobs.set.aio(k, Job('x') if k % 2 else k) for k in range(8)))")
+    assert host("''.join(jobs)") == "01234567"

@@ -254,7 +254,7 @@ class CancelReply(_message.Message):
     def __init__(self, found: _Optional[bool] = ...) -> None: ...
 
 class ProposeRequest(_message.Message):
-    __slots__ = ("data", "key", "wait", "expect_index", "noop")
+    __slots__ = ("data", "key", "wait", "expect_index", "noop", "prerequisite")
     class Wait(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         WAIT_APPLIED: _ClassVar[ProposeRequest.Wait]
@@ -268,12 +268,14 @@ class ProposeRequest(_message.Message):
     WAIT_FIELD_NUMBER: _ClassVar[int]
     EXPECT_INDEX_FIELD_NUMBER: _ClassVar[int]
     NOOP_FIELD_NUMBER: _ClassVar[int]
+    PREREQUISITE_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     key: str
     wait: ProposeRequest.Wait
     expect_index: int
     noop: bool
-    def __init__(self, data: _Optional[bytes] = ..., key: _Optional[str] = ..., wait: _Optional[_Union[ProposeRequest.Wait, str]] = ..., expect_index: _Optional[int] = ..., noop: _Optional[bool] = ...) -> None: ...
+    prerequisite: bytes
+    def __init__(self, data: _Optional[bytes] = ..., key: _Optional[str] = ..., wait: _Optional[_Union[ProposeRequest.Wait, str]] = ..., expect_index: _Optional[int] = ..., noop: _Optional[bool] = ..., prerequisite: _Optional[bytes] = ...) -> None: ...
 
 class ProposeReply(_message.Message):
     __slots__ = ("index", "term", "outcome", "deduplicated", "result")

@@ -108,7 +108,7 @@ class Abilities:
                     if command.name == INITIALIZE and self._state.schemas:
                         command = command._replace(needs=self._needs_of_initial(command))
                     if command.name == BATCH and command.kwargs:
-                        command = command._replace(needs=command.needs | fields_needed(command))
+                        command = command._replace(needs=command.needs | self._new_fields(command))
             except (ImportError, MemoryError) as error:  # It might stop every member.
                 raise Unreadable(f"a module or memory to decode an argument ({error!r})") from None
             except ValueError as error:
@@ -241,6 +241,15 @@ class Abilities:
                 if form is None or not form.is_attribute(need[-1]):  # No schema will have a slot.
                     found.add(need)
         return found
+
+    def _new_fields(self, batch: Command) -> set[Need]:
+        """Return the needs for those fields of a client that a recorded schema lacks."""
+        recorded = self._state.schemas
+        return {
+            ("class", name, field)
+            for name, field in fields_needed(batch)
+            if name in recorded and field not in recorded[name].parts
+        }
 
     def blocks_caller(self, data: bytes) -> bool:
         """Return whether it is a fault of a member's code, and felt, if a command is refused.

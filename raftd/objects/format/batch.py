@@ -11,7 +11,7 @@ calls have not run, and their callers send them separately. From cluster version
 class of an exception has to fit, because its text may differ between members.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
@@ -25,7 +25,7 @@ from raftd.objects.format.calls import (
     is_failure,
     shortened,
 )
-from raftd.objects.format.codec import Need, dump, encode, is_tagged, parse
+from raftd.objects.format.codec import dump, encode, is_tagged, parse
 from raftd.state_machine.sessions import RESULT_BYTES_MAX
 
 BATCH: Final = "@batch"
@@ -77,14 +77,12 @@ def batch_needing(fields: Iterable[tuple[str, str]]) -> bytes:
     return dump([BATCH, [], {"fields": sorted(fields)}, []], utf8=False)
 
 
-def fields_needed(batch: Command) -> set[Need]:
-    """Return the needs of `batch_needing`. Applying ignores keywords, so none is malformed."""
-    needs: set[Need] = set()
+def fields_needed(batch: Command) -> Iterator[tuple[str, str]]:
+    """Yield the fields of `batch_needing`. Applying ignores keywords, so none is malformed."""
     for pair in given if type(given := batch.kwargs.get("fields")) is list else ():
         match pair:
             case [str(name), str(field)]:
-                needs.add(("class", name, field))
-    return needs
+                yield name, field
 
 
 def groups_in(command: Command) -> list[Group]:
