@@ -290,6 +290,10 @@ class Versions:
         if not lacking:
             return self.refusal(version, "this command")
         lacking = {k: encodable(str(what)) for k, what in lacking.items()}
+        if self._may_be_outdated(lacking):
+            lines = (f"node {k} lacked {what} when it was last seen" for k, what in lacking.items())
+            hint = f"try again when node {self._node.id} has a leader and has caught up"
+            return AdminError(Code.UNSUPPORTED, in_lines(*lines), hint=hint, retryable=True)
         if getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command):
             now = self._node.loop.time()
             self._lacked |= {k: (what[:_TEXT_MAX], known[k], now) for k, what in lacking.items()}
@@ -299,6 +303,13 @@ class Versions:
             hint="run the new code on every member first",
             details={"reason": "lacks", "members": ",".join(map(str, lacking))},
         )
+
+    def _may_be_outdated(self, members: Iterable[int]) -> bool:
+        """Return whether this node may have missed an upgrade of all these members."""
+        node = self._node
+        if node.is_leader or any(self.of(k).features is not None for k in members):
+            return False
+        return not node.cluster.leader or node.cluster.sync.own_lag() is not None
 
     def _lacking(
         self, hosted: HostedMachine, command: bytes, known: dict[int, Features]

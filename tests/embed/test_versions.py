@@ -93,6 +93,23 @@ def test_a_rolling_upgrade_refuses_new_calls_until_every_member_has_them(start):
     assert len({cluster[id].made_by for id in (1, 2, 3)}) == 1
 
 
+def test_a_member_that_has_missed_an_upgrade_does_not_refuse_by_its_records(start):
+    cluster = start(Shop, 3)
+    with raftd.ObjectClient(cluster.socket(3)) as client:
+        remote = client.connect(Shop2())
+        assert remote.price() == 10
+        cluster.sync()
+        for id in (3, 2, 1):
+            cluster.node(id).close()
+        cluster.restart(3, Shop2)
+        with pytest.raises(raftd.AdminError, match="when it was last seen") as caught:
+            remote.bonus.options(timeout=1.0)()
+        assert caught.value.retryable
+        for id in (1, 2):
+            cluster.restart(id, Shop2)
+        cluster.wait_for(lambda: works(remote.bonus))
+
+
 @pytest.mark.parametrize(
     ("call", "words"),
     [
