@@ -77,6 +77,7 @@ class Checks:
         ends = request.kind in (Kind.ABORT, Kind.FINALIZE)
         facts, proposed = self._node.cluster.facts(), frozenset[int]()
         movable = self._book.of(member_ids(now))  # The addresses that the request can correct.
+        addresses = dict[int, str]()  # Those of the newcomers, given or announced.
         if request.kind == Kind.ABORT and self._planned.request and not joint:
             check_expected_config(request, now)
             reply = self._outcomes.with_current_state(MemberChangeReply())
@@ -106,7 +107,7 @@ class Checks:
         if proposed and not request.unsafe and (waits := obstacles(facts, proposed)):
             reply.warnings.append(f"the change would wait: {in_text(waits.values())}")
         if not ends:
-            _describe_corrections(request, reply, movable)
+            _describe_corrections(reply, addresses_in(request) | addresses, movable)
         reply.dry_run = True
         if request.kind in (Kind.ADD, Kind.ADD_LEARNER, Kind.ADD_VOTER):
             reply.started = self._addresses.is_started(request.id)
@@ -250,10 +251,10 @@ def judge_change(
 
 
 def _describe_corrections(
-    request: MemberChangeRequest, reply: MemberChangeReply, present: dict[int, str]
+    reply: MemberChangeReply, addresses: dict[int, str], present: dict[int, str]
 ) -> None:
     """Put into ``reply`` the addresses of a request that would replace ``present`` ones."""
-    for node_id, address in sorted(addresses_in(request).items()):
+    for node_id, address in sorted(addresses.items()):
         if present.get(node_id, address) != address:
             reply.addrs[node_id] = address
             reply.warnings.append(f"the address of node {node_id} would be changed to {address}")
