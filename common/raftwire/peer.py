@@ -152,7 +152,7 @@ def check_hello(hello: Hello, mine: Expectations) -> HelloReply:
         config = mine.config
         if (
             config is not None
-            and hello.kind == Hello.RAFT
+            and hello.kind in (Hello.RAFT, Hello.PROBE)
             and hello.node_id not in member_ids(config)
         ):
             reply.config.CopyFrom(config)

@@ -230,6 +230,12 @@ class ClusterView:
         """Return the latest configuration that this node has applied or received from a member."""
         return self.reported_config or self._raft.prs.to_conf_state()
 
+    @property
+    def lacks_new_members(self) -> bool:
+        """Whether this node was refused as removed, but only by nodes that name no members."""
+        is_applied = self.id in self._raft.prs.removed
+        return self.turned_away and self.reported_config is None and not is_applied
+
     def position(self) -> Position:
         """Return the term and the indexes of this node's log."""
         raft, log = self._raft, self._raft.raft_log

@@ -232,7 +232,7 @@ class RaftLoop(NodeContext):
         """A member has refused this node because it was removed."""
         if self.cluster.removed_by_peer(config):
             self._update_membership()
-            self.wake()
+        self.wake()  # A later refusal may be the first that names the members.
 
     def left_out(self, config: ConfState) -> None:
         """A member's configuration does not contain this node."""

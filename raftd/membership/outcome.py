@@ -30,6 +30,7 @@ from raftd.membership.spread import Spread
 from raftd.membership.status import next_step, phase_of
 from raftd.membership.target import Kind
 from raftd.storage.entry_text import ids_in_words
+from raftd.transport.links import LINGER_SECONDS
 from raftwire.errors import AdminError, Code, Outcome, in_lines
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
@@ -82,7 +83,7 @@ class Outcomes:
             self.with_current_state(reply)
         elif request.kind != Kind.ABORT:
             await self._until(lambda: self._is_complete(request, reply), deadline, view)
-            now = self._node.cluster.configuration()
+            now = await self._latest_configuration(deadline)
             if not self._shows_success(request, reply, now):
                 self._require_removed_by(reply, now)
             self.with_current_state(reply)
@@ -92,6 +93,17 @@ class Outcomes:
         if request.kind not in (Kind.ABORT, Kind.SET_ADDR):
             await self.until_final(reply, deadline)
 
+    async def _latest_configuration(self, deadline: float) -> ConfState:
+        """Return the configuration to answer by; AdminError if it predates this node's removal.
+
+        A joint one proves nothing: it may have been rolled back, and this node removed later.
+        """
+        node, cluster = self._node, self._node.cluster
+        give_up = min(deadline, node.loop.time() + LINGER_SECONDS)  # It dials nobody after that.
+        if not await node.until(lambda: not cluster.lacks_new_members, give_up):
+            raise removed_meanwhile(node.id)
+        return cluster.configuration()
+
     def _shows_success(
         self, request: MemberChangeRequest, reply: MemberChangeReply, now: ConfState
     ) -> bool:
@@ -100,8 +112,6 @@ class Outcomes:
         if node.cluster.status is MemberStatus.LEFT_OUT:
             return False  # No voter tells this node whether the change is final.
         if node.cluster.status is MemberStatus.REMOVED:
-            if node.id in member_ids(now):
-                return False  # It is out of date, and may be older than the request.
             if request.kind == Kind.REMOVE and request.id == node.id:
                 return True
             if not _removes(reply, node.id):
@@ -213,11 +223,11 @@ class Outcomes:
             deadline,
             view,
         )
-        now = node.cluster.configuration()
+        now = await self._latest_configuration(deadline)
         if node.cluster.status is MemberStatus.LEFT_OUT:
             raise superseded(now)  # It has missed a Rollback, and is sent no more entries.
         expected = {*reply.after.voters}, {*reply.after.learners}
-        if ({*now.voters}, {*now.learners}) != expected:
+        if node.cluster.outside or ({*now.voters}, {*now.learners}) != expected:
             self._require_removed_by(reply, now)
         self.with_current_state(reply)
 
@@ -234,8 +244,8 @@ class Outcomes:
             endings = endings_after(node, reply.index)
             may_be_reversed = endings is None or endings.finalized + endings.promoted > 1
             raise superseded(now, may_be_done=may_be_reversed or not _looks_aborted(reply, now))
-        members = {*now.voters}, {*now.learners, *now.learners_next}
-        if now.voters_outgoing and node.id not in member_ids(now):  # The next change has begun.
+        members = {*now.voters}, {*now.learners}
+        if now.voters_outgoing:  # The next change has begun.
             members = {*now.voters_outgoing}, {*now.learners_outgoing}
         if not _removes(reply, node.id) or members != ({*after.voters}, {*after.learners}):
             raise removed_meanwhile(node.id)
@@ -265,11 +275,6 @@ class Outcomes:
         """Put the current configuration into ``reply``, and return it."""
         node = self._node
         state, reply.phase = node.cluster.configuration(), phase_of(node, self._planned)
-        is_removed = node.cluster.status is MemberStatus.REMOVED
-        if is_removed and state.voters_outgoing and node.id in member_ids(state):
-            # This node was removed by the change, and will not receive its last entry.
-            state = ConfState(voters=state.voters, learners=[*state.learners, *state.learners_next])
-            reply.phase = "stable"
         addresses = self._book.of(member_ids(state))
         if not self._has_applied(reply.index):  # The leader's are later.
             addresses.update(reply.addrs)

@@ -41,13 +41,15 @@ class Spread:
             reports = node.cluster.reports
             applied = {} if reports is None else reports.applied()
             applied[node.id] = node.cluster.applied
-            # A removed node may not have the entry, and then does not know its index.
+            # A removed node gets no reports.
             if not node.cluster.outside:
                 known.update(voter for voter in voters if applied.get(voter, 0) >= index)
             elif not asking:
                 where = {**self._book.of(voters), **addresses}
                 for voter in sorted(where.keys() & voters):
-                    asking[voter] = asyncio.create_task(self._ask(voter, where[voter], known))
+                    asking[voter] = asyncio.create_task(
+                        self._ask(voter, where[voter], index, known)
+                    )
             return len(known) >= majority(len(voters))
 
         try:
@@ -57,15 +59,18 @@ class Spread:
             for task in asking.values():
                 task.cancel()
 
-    async def _ask(self, voter: int, address: str, known: set[int]) -> None:
-        """Connect to a voter until it refuses this node as a removed one."""
+    async def _ask(self, voter: int, address: str, index: int, known: set[int]) -> None:
+        """Connect to a voter until it refuses this node as removed, and has applied ``index``."""
         pause = POLL_SECONDS
         while voter not in known:
             with contextlib.suppress(OSError, RemoteError):
                 try:
                     await self._probe(voter, address)
                 except RefusedByPeer as refusal:
-                    if refusal.code == Code.REMOVED_MEMBER:
+                    # An earlier change may have removed this node. A voter that has left since, or
+                    # one of 0.3.0, names no configuration.
+                    lags = refusal.config is not None and refusal.config.config_index < index
+                    if refusal.code == Code.REMOVED_MEMBER and not lags:
                         known.add(voter)
                         self._node.wake()
             await asyncio.sleep(pause)

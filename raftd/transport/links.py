@@ -36,8 +36,8 @@ from raftwire.encoding import varint
 from raftwire.frame import HEADER_BYTES, encode_frame
 from raftwire.peer import Expectations, Hello, PeerFrame, RefusedByPeer
 
-_REMOVED_GRACE_SECONDS: Final = 3.0
-"""Seconds to keep the link to a removed member, so that it learns of its removal."""
+LINGER_SECONDS: Final = 3.0
+"""Seconds to keep the links to and from a removed node, so that it learns the new members."""
 
 SILENT_CHECKS: Final = 3
 """A peer counts as unreachable after this many once-a-second checks without a frame."""
@@ -547,9 +547,7 @@ class Outbound:
                 self._links[peer_id] = self.new_link(self, peer_id, address)
         for peer_id in self._links.keys() - addresses.keys() - self._leaving.keys():
             # Not closed yet: the entry that removes the peer has still to be sent.
-            self._leaving[peer_id] = self._loop.call_later(
-                _REMOVED_GRACE_SECONDS, self._drop, peer_id
-            )
+            self._leaving[peer_id] = self._loop.call_later(LINGER_SECONDS, self._drop, peer_id)
 
     def _drop(self, peer_id: int) -> None:
         self._leaving.pop(peer_id, None)

@@ -91,8 +91,7 @@ def test_a_refusal_without_the_members_leaves_the_outcome_unknown(cluster):
     answer = _ask_and_cut_off(run, 3, kind=Change.REMOVE, id=3)
     _until_voters(run, 1, (1, 2))
     _refuse(run, 3, None)
-    assert run.wait(1000.0, answer.has_come)
-    assert (answer.error.code, answer.error.outcome) == (Code.NOT_MEMBER, Outcome.UNKNOWN)
+    _assert_cannot_tell(run, answer)
 
 
 def test_an_earlier_removal_does_not_show_that_the_voters_know_a_change(cluster):
@@ -108,6 +107,82 @@ def test_an_earlier_removal_does_not_show_that_the_voters_know_a_change(cluster)
     run.reconnect(4)
     assert run.wait(500.0, answer.has_come)
     assert (answer.error.code, answer.error.outcome) == (Code.NOT_MEMBER, Outcome.UNKNOWN)
+
+
+ENDS = pytest.mark.parametrize(
+    "command",
+    [{"kind": Change.FINALIZE}, {"kind": Change.CHANGE, "voters": NEW}],
+    ids=["finalize", "change"],
+)
+
+
+def _ask_while_joint(run, asked, command, *, aborted, learners=()):
+    """Have a node ask for the end of a move, and miss that end."""
+    done(run, asked, kind=Change.BEGIN, learners=learners, **MOVE)
+    with run.world.nodes[1].planned.holding():
+        answer = _ask_and_cut_off(run, asked, **command)
+        if aborted:
+            done(run, 1, kind=Change.ABORT)
+    return answer
+
+
+def _meet(run, node_id, others):
+    """Let a removed node reach only these nodes, until one has refused it."""
+    assert run.wait(5000.0, lambda: run._closed == run.cut)
+    run.cut -= apart([node_id], others)
+    run._closed &= run.cut
+    run.links_change()
+    assert run.wait(5000.0, lambda: run.world.nodes[node_id].engine.cluster.turned_away)
+
+
+def _assert_cannot_tell(run, answer):
+    assert run.wait(5000.0, answer.has_come)
+    assert answer.response is None
+    assert (answer.error.code, answer.error.outcome) == (Code.NOT_MEMBER, Outcome.UNKNOWN)
+
+
+@ENDS
+def test_a_removal_does_not_show_that_a_joint_change_was_finalized(cluster, command):
+    run = cluster()
+    answer = _ask_while_joint(run, 3, command, aborted=True)
+    done(run, 1, kind=Change.CHANGE, voters=[1, 2], no_learners=True)
+    _meet(run, 3, NEW)
+    _assert_cannot_tell(run, answer)
+
+
+def test_a_change_that_was_begun_again_is_not_reported_as_finalized(cluster):
+    run = cluster()
+    answer = _ask_while_joint(run, 3, {"kind": Change.FINALIZE}, aborted=True)
+    done(run, 1, kind=Change.REMOVE, id=3)
+    done(run, 1, kind=Change.BEGIN, **MOVE)
+    _meet(run, 3, [1])
+    _assert_cannot_tell(run, answer)
+
+
+@ENDS
+def test_a_node_that_a_removed_one_refuses_learns_the_members_from_another(cluster, command):
+    run = cluster()
+    answer = _ask_while_joint(run, 3, {**command, "learners": [2]}, aborted=False, learners=[2])
+    config = _until_voters(run, 1, NEW)
+    _meet(run, 3, [1])
+    heal(run)
+    assert run.wait(5000.0, answer.has_come)
+    reply = answer.response.member_change
+    assert (reply.after.learners, reply.index) == ([2], config.config_index)
+
+
+@ENDS
+def test_done_is_final_at_a_node_that_was_removed_before_the_change(cluster, command):
+    run = cluster()
+    answer = _ask_while_joint(run, 3, command, aborted=True)
+    done(run, 1, kind=Change.REMOVE, id=3)
+    ask(run.world, 1, 30.0, member_change=Change(kind=Change.CHANGE, successor=4, **MOVE))
+    _refuse(run, 3, _hide_commit(run, 4, NEW))
+    run.reconnect(3)
+    assert not run.wait(500.0, answer.has_come)
+    heal(run)
+    assert run.wait(10_000.0, answer.has_come)
+    assert answer.error is None
 
 
 def _ask_during_its_abort(run, **command):

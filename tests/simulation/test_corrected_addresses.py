@@ -4,6 +4,7 @@ import pytest
 
 from raftwire.errors import Code
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from raftwire.proto.peer_pb2 import Announce
 from tests.simulation.operating.commands import ask
 from tests.simulation.test_aborts_between_leaders import _elect
 from tests.simulation.test_combined import apart, change, cluster, done, heal
@@ -178,14 +179,6 @@ def test_a_dry_run_shows_the_corrected_address(run, kind):
     assert run.world.leader().book.replicated[4] == "host4"
 
 
-def test_a_removed_node_that_misses_the_finalize_names_the_demoted_voter(cluster):
-    run = cluster()
-    reply = done(run, 3, kind=Change.BEGIN, voters=[1], learners=[2])
-    node = run.world.nodes[3]
-    node.engine.cluster.removed_by_peer(None)
-    assert node.membership.outcomes.with_current_state(reply).after.learners == [2]
-
-
 @pytest.mark.parametrize(
     ("earlier", "kind"),
     [(None, Change.BEGIN), (Change.BEGIN, Change.BEGIN), (Change.BEGIN, Change.CHANGE)],
@@ -200,11 +193,14 @@ def test_a_dry_run_foresees_the_address_of_a_member_that_leaves(cluster, earlier
     assert ("the address of node 3 would be changed to new" in warnings) == is_set
 
 
-def test_a_dry_run_shows_the_corrected_address_of_a_planned_newcomer(cluster):
+@pytest.mark.parametrize("given", ["new", ""], ids=["given", "announced"])
+def test_a_dry_run_shows_the_corrected_address_of_a_planned_newcomer(cluster, given):
     run, command = cluster(), {"kind": Change.ADD_LEARNER, "id": 4}
     with run.world.nodes[1].planned.holding():
         done(run, 1, addr="host4", no_wait=True, **command)
-        reply = done(run, 1, addr="new", dry_run=True, **command)
+        if not given:
+            run.world.nodes[1].peers.announced(Announce(id=4, addr="new"), direct=True)
+        reply = done(run, 1, addr=given, dry_run=True, **command)
     assert "the address of node 4 would be changed to new" in reply.warnings
 
 
