@@ -166,11 +166,12 @@ class Operator(Mechanism):
     def after_fault(self):
         """An operator often reacts to a fault during a change."""
         if self.is_in_force() and self.rng.random() < 0.7:
-            self.later(self.run.between((0.0, 300.0)), self._abort_at_the_leader)
+            abort = partial(self._send_to_the_leader, Change(kind=Change.ABORT))
+            self.later(self.run.between((0.0, 300.0)), abort)
 
-    def _abort_at_the_leader(self):
+    def _send_to_the_leader(self, command):
         if (leader := self.world.leader()) in self.running():
-            self._send(leader.id, Change(kind=Change.ABORT))
+            self._send(leader.id, command)
 
     def after_record(self, node):
         if node.raft.is_leader() and self.rng.random() < 0.4:
@@ -221,16 +222,25 @@ class Operator(Mechanism):
         if chance < 0.15:
             self.later(self.run.between((0.0, 60.0)), partial(self._lose_answer, node_id))
         elif chance < 0.3 and not self.world.nodes[node_id].raft.is_leader():
-            self.later(_POLL_MS, partial(self._miss_steps, node_id))
+            self.later(_POLL_MS, partial(self._miss_steps, node_id, command))
 
-    def _miss_steps(self, node_id):
+    def _miss_steps(self, node_id, command):
         """The member that has passed a command on gets the answer, and then nothing for a while."""
         node = self.world.nodes[node_id]
         if node.up and node.relays._waiting:
-            self.later(_POLL_MS, partial(self._miss_steps, node_id))
+            self.later(_POLL_MS, partial(self._miss_steps, node_id, command))
         elif node.up:
             self.run.tell(f"cut {node_id} off")
             self._cut_off(node_id)
+            if self.rng.random() < 0.5:
+                self._give_up_on(node_id, command)
+
+    def _give_up_on(self, node_id, command):
+        """Abort the change of a silent member, remove that member, and perhaps begin again."""
+        steps, pause = [Change(kind=Change.ABORT), Change(kind=Change.REMOVE, id=node_id)], 0.0
+        for step in steps + [command] * self.rng.randrange(2):
+            self.later(pause, partial(self._send_to_the_leader, step))
+            pause += self.run.between((20.0, 400.0))
 
     def _lose_answer(self, node_id):
         """The member that has passed a command on loses its connections, and so repeats it."""

@@ -94,7 +94,7 @@ class AnswerChecker:
                 told = "nothing to do" if reply.unchanged else "done"
                 raise self._run.violation("answer_done", f"{words}: {told}, which was never true")
             # Without the wait, the reply is a preview.
-            if not (sent.command.no_wait or any(_shows(reply, state.conf) for state in since)):
+            if not (sent.command.no_wait or any(_shows(reply, state) for state in since)):
                 raise self._run.violation("answer_done", f"{words}: done, with wrong members")
         elif error.outcome is Outcome.NOT_APPLIED:
             sent.refusal = error.code
@@ -162,8 +162,10 @@ def _is_done(command, reply, state):
     return state.satisfies(command)
 
 
-def _shows(reply, conf):
-    after = reply.after
+def _shows(reply, state):
+    after, conf = reply.after, state.conf
+    if state.conf_index not in (0, after.index):  # 0: the first configuration.
+        return False
     groups = after.voters, after.learners, after.voters_outgoing, after.learners_next
     return tuple(tuple(sorted(group)) for group in groups) == conf.canonical()[: len(groups)]
 
