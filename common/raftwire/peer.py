@@ -86,6 +86,8 @@ class Expectations(NamedTuple):
     timeline: TimelineFacts = TimelineFacts()
     #: Where clients reach the other members, for a node that has never met some of them.
     client_urls: Mapping[int, str] = {}
+    #: If not, only a removed node is sent `config`, which would stop another's campaigns.
+    is_member: bool = True
 
 
 class RefusedByPeer(HelloRefused):
@@ -148,7 +150,8 @@ def check_hello(hello: Hello, mine: Expectations) -> HelloReply:
         client_url=mine.client_url,
         timeline=mine.timeline.id,
     )
-    if refusal is None or refusal[0] is Code.REMOVED_MEMBER:
+    names_config = mine.is_member if refusal is None else refusal[0] is Code.REMOVED_MEMBER
+    if names_config:
         config = mine.config
         if (
             config is not None

@@ -226,7 +226,7 @@ class Peers:
     def mine(self) -> Expectations:
         """Return this node's identity, and what it expects of a hello."""
         prs, identity = self.node.raft.prs, self._identity
-        member = self.node.cluster.status is MemberStatus.MEMBER
+        status = self.node.cluster.status
         return Expectations(
             node_id=identity.node_id,
             cluster_id=identity.cluster_id,
@@ -241,7 +241,9 @@ class Peers:
             members=None,
             removed=prs.removed,
             addrs=self.book.replicated,
-            config=prs.to_conf_state() if member else None,
+            # A newcomer may be a voter before it knows, and must show that it lags; see `Spread`.
+            config=None if status is MemberStatus.REMOVED else prs.to_conf_state(),
+            is_member=status is MemberStatus.MEMBER,
             data_made_ms=identity.created_ms,
             data_known=self._known_data.made,
             doubles=self.contacts.duplicates(),

@@ -185,6 +185,41 @@ def test_done_is_final_at_a_node_that_was_removed_before_the_change(cluster, com
     assert answer.error is None
 
 
+@pytest.mark.parametrize("is_left_out", [False, True], ids=["waiting", "left out"])
+def test_a_new_voter_that_has_not_applied_its_addition_does_not_count(cluster, is_left_out):
+    run = cluster(max_size_per_msg=1, max_inflight_msgs=1)
+    nodes, forced = run.world.nodes, {"kind": Change.BEGIN, "unsafe": True, **MOVE}
+    done(run, 3, **forced)
+    assert run.wait(5000.0, nodes[6].raft.prs.is_in_membership_change)
+    with nodes[1].planned.holding():
+        answer = _ask_and_cut_off(run, 3, kind=Change.FINALIZE)
+        done(run, 1, kind=Change.ABORT)
+    done(run, 1, kind=Change.REMOVE, id=3)
+    if is_left_out:
+        done(run, 1, **forced)
+        assert run.wait(
+            5000.0, lambda: nodes[6].raft.prs.config_index == nodes[1].raft.prs.config_index
+        )
+        run.sever(apart([6], [1, 2, 4, 5]))
+        done(run, 1, kind=Change.ABORT)
+        config = _until_voters(run, 1, (1, 2))
+        run.world.perform(6, lambda node: node.engine.left_out(config))
+    ask(run.world, 1, 30.0, member_change=Change(auto_finalize=True, successor=4, **forced))
+    assert run.wait(5000.0, lambda: 3 in nodes[6].raft.prs.removed)
+    run.sever(apart([6], [1, 2, 4, 5]))
+    assert run.wait(
+        15_000.0, lambda: nodes[4].raft.is_leader() and nodes[5].engine.unapplied("FINALIZE")
+    )
+    run.cut |= {(one, 5) for one in nodes}
+    _refuse(run, 3, _until_voters(run, 4, NEW))
+    run.reconnect(3)
+    assert nodes[6].engine.cluster.role == "joining"
+    assert not run.wait(500.0, answer.has_come)
+    heal(run)
+    assert run.wait(10_000.0, answer.has_come)
+    assert answer.error is None
+
+
 def _ask_during_its_abort(run, **command):
     """Have newcomer 4 relay a request, and miss the Rollback that drops it."""
     run.kill(5)

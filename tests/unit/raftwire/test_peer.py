@@ -145,6 +145,12 @@ def test_a_node_outside_the_configuration_gets_it() -> None:
     assert not check_hello(hello(), one._replace(config=joint)).HasField("config")
 
 
+def test_a_newcomer_sends_its_configuration_only_to_a_removed_node() -> None:
+    newcomer = ONE._replace(members=None, config=CONFIG, is_member=False)
+    assert not check_hello(hello(), newcomer).HasField("config")
+    assert check_hello(hello(node_id=9), newcomer).HasField("config")
+
+
 def test_a_removed_node_gets_the_configuration_with_the_refusal() -> None:
     reply = check_hello(hello(node_id=9), ONE._replace(config=CONFIG))
     with pytest.raises(RefusedByPeer) as refused:
