@@ -137,6 +137,7 @@ class ClusterView:
         self.outvoted_at = 0  # An index at which a majority has contradicted this node; 0: none.
         self.times_outvoted = 0  # Since its start.
         self.future_voters: Collection[int] = ()  # The nodes that a recorded change makes voters.
+        self._refusal_named_members = False  # If not, `reported_config` may predate the removal.
         self._linked: set[int] = set()
         self._doubts_leader_until = 0.0  # It has failed a request that gave it enough time.
 
@@ -234,7 +235,7 @@ class ClusterView:
     def lacks_new_members(self) -> bool:
         """Whether this node was refused as removed, but only by nodes that name no members."""
         is_applied = self.id in self._raft.prs.removed
-        return self.turned_away and self.reported_config is None and not is_applied
+        return self.turned_away and not (self._refusal_named_members or is_applied)
 
     def position(self) -> Position:
         """Return the term and the indexes of this node's log."""
@@ -264,7 +265,7 @@ class ClusterView:
     def removed_by_peer(self, config: ConfState | None) -> bool:
         """A member has refused this node as a removed one; return whether that was not known."""
         if config is not None and self._is_later(config):
-            self.reported_config = config
+            self.reported_config, self._refusal_named_members = config, True
         new, self.turned_away = self.status is not MemberStatus.REMOVED, True
         if new:
             self._warn_removed()

@@ -220,6 +220,30 @@ def test_a_new_voter_that_has_not_applied_its_addition_does_not_count(cluster, i
     assert answer.error is None
 
 
+def test_the_configuration_of_an_earlier_abort_is_not_that_of_the_removal(cluster, monkeypatch):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, unsafe=True, **MOVE)
+    newcomer = run.world.nodes[4]
+    assert run.wait(5000.0, newcomer.raft.prs.is_in_membership_change)
+    monkeypatch.setattr(newcomer.raft, "step", lambda _: None)  # It gets no more entries.
+    done(run, 1, kind=Change.ABORT)
+    aborted = _until_voters(run, 1, OLD)
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    answer = _ask_and_cut_off(run, 4, kind=Change.REMOVE, id=4)
+    assert run.wait(5000.0, lambda: 4 in run.world.nodes[1].raft.prs.removed)
+
+    def hear_a_lagging_and_a_removed_node(node):
+        node.engine.left_out(aborted)
+        node.engine.turned_away(None)
+
+    run.world.perform(4, hear_a_lagging_and_a_removed_node)
+    assert not run.wait(100.0, answer.has_come)
+    config = _until_voters(run, 1, OLD)
+    heal(run)
+    assert run.wait(5000.0, answer.has_come)
+    assert answer.response.member_change.index == config.config_index
+
+
 def _ask_during_its_abort(run, **command):
     """Have newcomer 4 relay a request, and miss the Rollback that drops it."""
     run.kill(5)
