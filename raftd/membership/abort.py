@@ -62,9 +62,7 @@ class Abort:
         node = self._node
         self.count += 1
         ends_checks = self._checks > 0
-        # A checked request waits for its entry during a handover, or while a batch grows.
-        node.proposals.withdraw(lambda command: command.plan_change.request, _overtaken())
-        self._addresses.withdraw_correction(_overtaken())
+        self._withdraw_held()
 
         def is_settled() -> bool:
             # Entries in flight may need the new voters, which a Rollback does not.
@@ -121,6 +119,11 @@ class Abort:
             if not node.is_leader:
                 raise self._leadership_lost()
             return await self._finish(before, reply, deadline)
+
+    def _withdraw_held(self) -> None:
+        """Fail the checked requests that wait for their entry: during a handover, or in a batch."""
+        self._node.proposals.withdraw(lambda command: command.plan_change.request, _overtaken())
+        self._addresses.withdraw_correction(_overtaken())
 
     async def _finish(
         self, before: ConfState, reply: MemberChangeReply, deadline: float
@@ -187,6 +190,7 @@ class Abort:
         is_ending = node.unapplied("ROLLBACK") or (only_prepares and node.unapplied("FINALIZE"))
         if not (has_ended() or is_ending):
             self._planned.roll_back()
+            self._withdraw_held()  # Those that came while this abort waited.
         self.accepted += 1
         await node.until(lambda: has_ended() or node.leading_term != term, deadline)
         if has_ended():

@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftd.membership import abort
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
@@ -227,3 +228,16 @@ def test_a_node_that_an_abort_leaves_out_does_not_deny_its_later_change(cluster)
         assert run.wait(30_000.0, answer.has_come)
     assert run.wait(5000.0, lambda: 3 in run.world.nodes[1].raft.prs.to_conf_state().learners)
     assert (answer.error.code, answer.error.outcome) == (Code.NOT_MEMBER, Outcome.UNKNOWN)
+
+
+def test_a_finalize_that_comes_while_an_abort_waits_is_not_recorded(cluster, monkeypatch):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2])
+    run.cut.add((1, 3))
+    run.world.perform(1, lambda node: node.engine.transfer_leader(3))
+    # The wait lasts one turn, or as long as an election.
+    monkeypatch.setattr(abort, "_is_handing_over", lambda node: not node.proposals.held)
+    aborted = ask(run.world, 1, 30.0, member_change=Change(kind=Change.ABORT))
+    error = change(run, 1, kind=Change.FINALIZE, wait=True).error
+    assert run.wait(30_000.0, aborted.has_come)
+    assert (aborted.error, error.code, error.outcome) == (None, Code.CANCELLED, Outcome.NOT_APPLIED)

@@ -115,7 +115,7 @@ plant(
     "combined-held-record-outlives-the-abort",
     "the record of a change waits for a handover, and is appended after an abort",
     "test",
-    (f"{_ABORT}.as_leader", "command.plan_change.request", "False"),
+    (f"{_ABORT}._withdraw_held", "command.plan_change.request", "False"),
     needs=_test("an_abort_ends_a_change_whose_record_waits_for_a_handover"),
 )
 plant(
