@@ -274,7 +274,7 @@ class Versions:
         """Return an error if some member could not apply a command; otherwise None."""
         hosted = self._applier.named(name)
         if name and self.current < NAMED_MACHINES_VERSION:
-            return self.refusal(NAMED_MACHINES_VERSION, f"the state machine {name!r}")
+            return self._check_version(NAMED_MACHINES_VERSION, f"the state machine {name!r}")
         known = {} if hosted.name in BUILT_IN else self._known_features()
         members = [each.get(hosted.name, frozenset()) for each in known.values()]
         try:
@@ -288,12 +288,10 @@ class Versions:
             text = f"the cluster is about to record {unrecorded}"
             return AdminError(Code.UNSUPPORTED, text, hint="try again", retryable=True)
         if not lacking:
-            return self.refusal(version, "this command")
+            return self._check_version(version, "this command")
         lacking = {k: encodable(str(what)) for k, what in lacking.items()}
-        if self._may_be_outdated(lacking):
-            lines = (f"node {k} lacked {what} when it was last seen" for k, what in lacking.items())
-            hint = f"try again when node {self._node.id} has a leader and has caught up"
-            return AdminError(Code.UNSUPPORTED, in_lines(*lines), hint=hint, retryable=True)
+        if all(self.of(k).features is None for k in lacking) and (error := self.outdated_error()):
+            return error
         if getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command):
             now = self._node.loop.time()
             self._lacked |= {k: (what[:_TEXT_MAX], known[k], now) for k, what in lacking.items()}
@@ -304,12 +302,21 @@ class Versions:
             details={"reason": "lacks", "members": ",".join(map(str, lacking))},
         )
 
-    def _may_be_outdated(self, members: Iterable[int]) -> bool:
-        """Return whether this node may have missed an upgrade of all these members."""
-        node = self._node
-        if node.is_leader or any(self.of(k).features is not None for k in members):
-            return False
-        return not node.cluster.leader or node.cluster.sync.own_lag() is not None
+    def _check_version(self, version: int, what: str) -> AdminError | None:
+        if (refusal := self.refusal(version, what)) is None or refusal.retryable:
+            return refusal
+        is_held_back = any(self.of(k).supported for k in self.obstacles(version))
+        return refusal if is_held_back else self.outdated_error() or refusal
+
+    def outdated_error(self) -> AdminError | None:
+        """Return why this node may have missed entries, and must not refuse by its own state.
+
+        At these errors the clients of every release try another member.
+        """
+        cluster = self._node.cluster
+        if self._node.is_leader or (cluster.leader and cluster.sync.own_lag() is None):
+            return None
+        return cluster.not_member_error() if cluster.outside else cluster.no_leader_error()
 
     def _lacking(
         self, hosted: HostedMachine, command: bytes, known: dict[int, Features]

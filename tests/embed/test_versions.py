@@ -10,6 +10,7 @@ import pytest
 
 import raftd
 from raftd.state_machine.applier import ApplyError
+from tests.harness.ctl import run_ctl
 from tests.repo.tree import ROOT
 
 
@@ -102,12 +103,49 @@ def test_a_member_that_has_missed_an_upgrade_does_not_refuse_by_its_records(star
         for id in (3, 2, 1):
             cluster.node(id).close()
         cluster.restart(3, Shop2)
-        with pytest.raises(raftd.AdminError, match="when it was last seen") as caught:
+        with pytest.raises(raftd.AdminError, match="no quorum") as caught:
             remote.bonus.options(timeout=1.0)()
         assert caught.value.retryable
         for id in (1, 2):
             cluster.restart(id, Shop2)
         cluster.wait_for(lambda: works(remote.bonus))
+
+
+def test_a_client_leaves_a_member_that_is_cut_off_during_an_upgrade(start):
+    cluster = start(Shop, 3)
+    cluster.restart(3, Shop2)
+    cluster.sync()
+    with raftd.ObjectClient(cluster.socket(3), cluster.socket(1)) as client:
+        remote = client.connect(Shop2())
+        assert remote.price() == 10
+        cluster.partition(3)
+        cluster.wait_for(lambda: not cluster.node(3).leader)
+        assert remote.price() == 10
+
+
+def test_a_removed_member_says_so_instead_of_waiting_for_news_of_the_others(start):
+    cluster = start(Shop, 2)
+    cluster.restart(2, Shop2)
+    cluster.sync()
+    run_ctl("-s", str(cluster.socket(1)), "member", "remove", "2", "--yes")
+    cluster.wait_for(lambda: cluster.node(2).client.status().role == "removed")
+    cluster.stop(1)
+    cluster.wait_for(lambda: not cluster.node(2).leader)
+    with pytest.raises(raftd.AdminError, match="not a member"):
+        cluster[2].price()
+
+
+def test_a_member_that_may_have_missed_the_cluster_version_does_not_refuse_by_its_own(start):
+    cluster = start(raftd.ReplicatedDict, 2, max_cluster_version=2)
+    cluster.restart(2, max_cluster_version=3)
+    cluster.sync()
+    with pytest.raises(raftd.AdminError, match="node 1 has max-cluster-version 2"):
+        cluster[2].set("a", uuid.uuid4())
+    cluster.stop(1)
+    cluster.wait_for(lambda: not cluster.node(2).leader)
+    with pytest.raises(raftd.AdminError) as caught:
+        cluster[2].set.options(timeout=0.1)("a", uuid.uuid4())
+    assert caught.value.retryable
 
 
 @pytest.mark.parametrize(
