@@ -314,11 +314,11 @@ class Service(Relaying):
         member, propose = self.member, request.propose
         if member.versions.current < PREREQUISITES_VERSION:
             return None
+        if member.applier.sessions.lookup(propose.key.encode()) is not None:
+            return None  # A repetition stores nothing, and must get the first result.
         refusal = member.versions.check(request.state_machine, propose.prerequisite)
-        # A repetition stores nothing, and must get the first result.
-        if refusal is None or member.applier.sessions.lookup(propose.key.encode()) is not None:
-            return None
-        return refusal
+        # The idempotency key or the schema may be in an entry that this node has missed.
+        return refusal and (member.versions.outdated_error() or refusal)
 
     def _repeated(self, request: Request) -> Applied | None:
         """Return the first result of a proposal that was applied with its idempotency key.

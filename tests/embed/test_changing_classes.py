@@ -10,7 +10,9 @@ import raftd
 from raftctl.ports import free_port
 from raftd.duties.versions import Versions
 from raftd.objects.format import classes
+from raftd.objects.format.batch import EMPTY_BATCH, batch_needing
 from raftd.objects.format.calls import ObjectCall
+from raftwire import Client, admin
 from tests.embed.test_versions import Shop, Shop2, refused
 from tests.harness.ctl import run_ctl
 from tests.harness.processes import wait_for
@@ -62,6 +64,33 @@ def test_a_call_with_a_new_field_waits_for_its_schema(start, monkeypatch):
     assert error.message == "the cluster is about to record the field Job.owner"
     cluster.node(1).propose(due)
     assert cluster[1].add(job(4, "me"))
+
+
+def propose_with(client, field, key):
+    """Propose as a client whose Job has this field."""
+    proposal = admin.propose(EMPTY_BATCH, key)
+    proposal.request.propose.prerequisite = batch_needing([("Job", field)])
+    return client.call(proposal)
+
+
+def test_the_fields_of_a_client_are_checked_before_the_node_has_their_schema(start, monkeypatch):
+    declare("name")
+    monkeypatch.setattr(Versions, "due", lambda *_: None)
+    client = start(raftd.ReplicatedSet).node(1).client
+    propose_with(client, "name", "a")
+    assert "lacks Job.tags" in str(refused(propose_with, client, "tags", "b"))
+
+
+def test_a_repetition_with_a_new_field_gets_its_result_from_a_member_that_missed_it(start):
+    declare("name")
+    cluster = start(raftd.ReplicatedSet, 3)
+    cluster.partition(3)
+    cluster.wait_for(lambda: not cluster.node(3).leader)
+    first = propose_with(cluster.node(1).client, "name", "once")
+    assert propose_with(cluster.node(1).client, "tags", "once").index == first.index
+    assert not missing_code(cluster.node(1))
+    with Client(cluster.socket(3), cluster.socket(1)) as client:
+        assert propose_with(client, "tags", "once").index == first.index
 
 
 @pytest.mark.parametrize("version", [3, 4])

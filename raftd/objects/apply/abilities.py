@@ -243,12 +243,15 @@ class Abilities:
         return found
 
     def _new_fields(self, batch: Command) -> set[Need]:
-        """Return the needs for those fields of a client that a recorded schema lacks."""
+        """Return the needs for those fields of a client that no recorded schema has.
+
+        A class without a schema counts too: it may get one before the call is applied.
+        """
         recorded = self._state.schemas
         return {
             ("class", name, field)
             for name, field in fields_needed(batch)
-            if name in recorded and field not in recorded[name].parts
+            if name not in recorded or field not in recorded[name].parts
         }
 
     def blocks_caller(self, data: bytes) -> bool:
