@@ -10,11 +10,17 @@ from collections.abc import Callable, Collection, Container, Iterator, Mapping, 
 from typing import Final, NamedTuple, Protocol
 
 from raft import Progress, StateRole
-from raft.eraftpb import ConfState
+from raft.eraftpb import ConfState, member_ids
 from raftd.consensus.causes import Cause, Problem
 from raftd.consensus.context import NodeContext
 from raftd.consensus.facts import Facts, MemberStatus
-from raftd.consensus.health import outvoted_reason, removed_advice, why_no_leader, with_missing
+from raftd.consensus.health import (
+    outvoted_reason,
+    removed_advice,
+    voters_after_leaving,
+    why_no_leader,
+    with_missing,
+)
 from raftd.consensus.sync import Sync
 from raftd.consensus.tolerance import ids_in_prose
 from raftd.storage.log_store import BOOTSTRAP_INDEX
@@ -279,6 +285,8 @@ class ClusterView:
         if self.id not in self._raft.prs.ids() or not self._is_later(config):
             return False
         self.reported_config = config
+        if self.turned_away:
+            return False  # That member lags: this node cannot be added again.
         self._context.log.warning(
             "left out of the cluster",
             voters=sorted(config.voters),
@@ -408,9 +416,9 @@ class ClusterView:
         voters = ids_in_prose(state.voters)
         return AdminError(
             Code.NOT_MEMBER,
-            f"node {self.id} is not a member any more: since entry {state.config_index} the voters "
-            f"are {voters}; the request was not passed on",
-            hint=f"ask a member: {voters}",
+            f"node {self.id} is not a member any more: {voters_after_leaving(self.id, state)}; "
+            "the request was not passed on",
+            hint="ask a member" if self.id in member_ids(state) else f"ask a member: {voters}",
             details={"voters": voters},
         )
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from raft import majority
-from raft.eraftpb import member_ids
+from raft.eraftpb import ConfState, member_ids
 from raftd.consensus.causes import Cause, Problem, State, in_text
 from raftd.consensus.facts import Facts, MemberStatus
 from raftd.consensus.tolerance import (
@@ -250,9 +250,16 @@ def _link_reasons(facts: Facts) -> Iterator[Problem]:
         yield link_problem(other, one)
 
 
+def voters_after_leaving(node_id: int, config: ConfState) -> str:
+    """Name the voters in ``config``, the latest one that a former member knows."""
+    if node_id in member_ids(config):  # Only other removed nodes have refused it.
+        return "it does not know the present voters"
+    return f"since entry {config.config_index} the voters are {ids_in_prose(config.voters)}"
+
+
 def _non_member_reason(facts: Facts) -> Problem:
-    node, config = facts.node_id, facts.config
-    since = f"since entry {config.config_index} the voters are {ids_in_prose(config.voters)}"
+    node = facts.node_id
+    since = voters_after_leaving(node, facts.config)
     if facts.status is MemberStatus.REMOVED:
         return Problem(
             Cause.REMOVED,

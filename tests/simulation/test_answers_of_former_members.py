@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftd.consensus.health import judge
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
@@ -273,3 +274,27 @@ def test_a_node_that_is_left_out_answers_at_once_that_it_cannot_tell(cluster, co
     assert run.wait(1000.0, answer.has_come)
     assert answer.response is None
     assert answer.error.outcome is Outcome.UNKNOWN
+
+
+def test_a_removed_node_is_not_left_out_by_a_lagging_member(cluster):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, unsafe=True, **MOVE)
+    newcomer = run.world.nodes[4]
+    assert run.wait(5000.0, newcomer.raft.prs.is_in_membership_change)
+    run.sever(apart([4], run.world.nodes.keys() - {4}))
+    done(run, 1, kind=Change.ABORT)
+    aborted = _until_voters(run, 1, OLD)
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    done(run, 1, kind=Change.REMOVE, id=4)
+    _refuse(run, 4, None)
+    assert not newcomer.engine.cluster.left_out_by_peer(aborted)  # It would advise adding it again.
+
+
+def test_a_removed_node_does_not_name_itself_as_a_voter(cluster):
+    run = cluster()
+    run.sever(apart([3], run.world.nodes.keys() - {3}))
+    done(run, 1, kind=Change.CHANGE, voters=[1])
+    _refuse(run, 3, None)  # As node 2 does.
+    view = run.world.nodes[3].engine.cluster
+    error = view.not_member_error()
+    assert "1, 2, 3" not in error.message + error.hint + judge(view.facts()).reasons[0].text
