@@ -253,6 +253,14 @@ class Membership:
             hint="see `raftctl member status`",
         )
 
+    async def _until_handed_over(self, deadline: float) -> None:
+        """Wait for a forced handover. If it fails, the core appends Finalize ahead of any plan."""
+        raft = self._node.raft
+        if not await self._node.until(
+            lambda: raft.membership_log or not raft.leave_joint.requested, deadline
+        ):
+            raise _timed_out("the leader is still handing over for an earlier request")
+
     def _has_moved_on(self, before: ConfState, plan: MemberChangeRequest | None) -> bool:
         """Return whether the configuration or the plan is another one, or is about to be."""
         raft = self._node.raft
@@ -409,6 +417,7 @@ class Membership:
         is_same = now.voters == before.voters and members == staying
         if is_same and not self._node.unapplied("ROLLBACK"):
             await self._correct_addresses(given, moved, deadline, arrival)
+        await self._until_handed_over(deadline)
         if self._node.unapplied("FINALIZE"):
             await self._until_step_applied(request, deadline, arrival)
         reply, now = self.outcomes.preview_end(request, before), self._node.raft.prs.to_conf_state()

@@ -242,7 +242,10 @@ class Outcomes:
             if node.cluster.outside and now.config_index <= reply.index:
                 raise removed_meanwhile(node.id)  # By the abort of an earlier change.
             endings = endings_after(node, reply.index)
-            may_be_reversed = endings is None or endings.finalized + endings.promoted > 1
+            # One ending may be the reversal: a second finalize is answered after the change's own.
+            # But the end of the learner step is counted too if the plan follows its Begin.
+            prepared = int(reply.before.joint and {*reply.before.voters} != {*after.voters})
+            may_be_reversed = endings is None or endings.finalized + endings.promoted > prepared
             raise superseded(now, may_be_done=may_be_reversed or not _looks_aborted(reply, now))
         members = {*now.voters}, {*now.learners}
         if now.voters_outgoing:  # The next change has begun.

@@ -241,3 +241,49 @@ def test_a_finalize_that_comes_while_an_abort_waits_is_not_recorded(cluster, mon
     error = change(run, 1, kind=Change.FINALIZE, wait=True).error
     assert run.wait(30_000.0, aborted.has_come)
     assert (aborted.error, error.code, error.outcome) == (None, Code.CANCELLED, Outcome.NOT_APPLIED)
+
+
+def _force_with_a_failing_handover(run):
+    """Demote leader 1 by force; its core appends the Finalize when the handover has timed out."""
+    leader = run.world.nodes[1].raft
+    forced = Change(kind=Change.CHANGE, voters=[2, 3, 4], learners=[1], successor=4, unsafe=True)
+    ask(run.world, 1, 30.0, member_change=forced)
+    assert run.wait(1000.0, leader.prs.is_in_membership_change)
+    run.cut.add((1, 4))
+    assert run.wait(1000.0, lambda: leader.lead_transferee == 4)
+
+
+@pytest.mark.parametrize("is_aborted", [False, True], ids=["finalized", "aborted"])
+def test_a_finalize_during_a_forced_handover_is_not_recorded(cluster, is_aborted):
+    run = cluster(4)
+    _force_with_a_failing_handover(run)
+    answer = ask(run.world, 2, 30.0, member_change=Change(kind=Change.FINALIZE, unsafe=True))
+    assert run.wait(1000.0, run.world.nodes[1].membership._checking.locked)
+    if is_aborted:
+        done(run, 1, kind=Change.ABORT)
+    assert run.wait(30_000.0, answer.has_come)
+    if is_aborted:
+        assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
+    else:
+        assert answer.response.member_change.after.voters == [2, 3, 4]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [{"kind": Change.FINALIZE}, {"kind": Change.CHANGE, "voters": [1, 2], "learners": [3, 4]}],
+    ids=["finalize", "change"],
+)
+def test_a_second_finalize_is_not_denied_after_a_reversal(cluster, monkeypatch, command):
+    run = cluster(delay_ms=10.0)
+    nodes = run.world.nodes
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    done(run, 4, kind=Change.BEGIN, voters=[1, 2], learners=[3, 4])
+    with monkeypatch.context() as lagging:
+        lagging.setattr(nodes[4].raft, "step", lambda _: None)
+        first = ask(run.world, 1, 30.0, member_change=Change(kind=Change.FINALIZE))
+        assert run.wait(5000.0, lambda: nodes[1].engine.unapplied("FINALIZE"))
+        second = ask(run.world, 4, 30.0, member_change=Change(**command))
+        assert run.wait(5000.0, first.has_come)
+        done(run, 1, kind=Change.PROMOTE, id=3, wait=True)
+    assert run.wait(30_000.0, second.has_come)
+    assert (second.error.code, second.error.outcome) == (Code.CANCELLED, Outcome.UNKNOWN)
