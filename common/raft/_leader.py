@@ -23,7 +23,7 @@ from raft.storage import GetEntriesContext
 _LEADER = StateRole.Leader
 
 FINALIZE_CONTEXT = b"Finalize"
-"""Context of a TimeoutNow whose receiver, once elected, is to propose Finalize."""
+"""Context of a TimeoutNow whose receiver, once elected, is to finalize a Begin up to `index`."""
 
 
 class LeaderPart(State[StorageT]):
@@ -251,8 +251,10 @@ class LeaderPart(State[StorageT]):
 
     def _send_timeout_now(self, target: int) -> None:
         """Tell a caught-up `target` to campaign at once."""
-        context = FINALIZE_CONTEXT if self.leave_joint.requested else b""
-        self.send(pb.Message(msg_type=pb.MsgTimeoutNow, to=target, context=context))
+        message = pb.Message(msg_type=pb.MsgTimeoutNow, to=target)
+        if self.leave_joint.requested:
+            message.context, message.index = FINALIZE_CONTEXT, self.raft_log.last_index()
+        self.send(message)
 
     # -- Commit groups -----------------------------------------------------------------------
 

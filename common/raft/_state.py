@@ -103,8 +103,8 @@ class DelayedCampaign:
 
     until: int = 0
     """The tick at which the request ends; 0: there is none."""
-    finalize: bool = False
-    """Whether the node is to propose Finalize once it leads."""
+    finalize_up_to: int = 0
+    """Once it leads, the node finalizes a change that began up to this index; 0: none."""
 
 
 @dataclass(slots=True)

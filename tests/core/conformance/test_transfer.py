@@ -23,6 +23,7 @@ from raft.eraftpb import (
     MsgAppendResponse,
     MsgHeartbeat,
     MsgRequestVote,
+    MsgRequestVoteResponse,
     MsgTimeoutNow,
     MsgTransferLeader,
     RemoveNode,
@@ -461,3 +462,42 @@ def test_a_transfer_waits_until_the_target_has_all_entries() -> None:
     leader.pump()
     assert of_type(leader.receive(MsgAppendResponse, 2, index=3), MsgTimeoutNow) == []
     assert of_type(leader.receive(MsgAppendResponse, 2, index=4), MsgTimeoutNow)
+
+
+@pytest.mark.parametrize("order", ["delayed", "delayed without index", "overtaken"])
+@pytest.mark.parametrize("is_aborted", [False, True], ids=["same change", "later change"])
+def test_a_successor_finalizes_only_the_change_of_its_timeout_now(
+    order: str, is_aborted: bool
+) -> None:
+    leader, successor = a_leader(), a_member(3)
+
+    def replicate() -> Message:
+        log, last = leader.raft.raft_log, successor.last_index
+        append = Message(msg_type=MsgAppend, from_=1, to=3, term=leader.term, commit=log.committed)
+        append.index, append.log_term = last, log.term(last)
+        append.entries.extend(log.entries(last + 1))
+        return append
+
+    leader.propose_members(([2, 3], []), auto_finalize=False, successor=3)
+    leader.acknowledge_all(2, 3)
+    leader.node.propose_finalize()
+    timeout_now = only(of_type(leader.pump(), MsgTimeoutNow))
+    if order == "delayed without index":  # As 0.3.0 sends it.
+        timeout_now.index = 0
+    successor.node.step(replicate())
+    if order != "overtaken":
+        successor.node.step(timeout_now)  # It has yet to apply the Begin.
+    if is_aborted:
+        leader.node.propose_rollback()
+        leader.pump()
+        leader.acknowledge_all(2)
+        leader.raft.abort_leader_transfer()
+        leader.propose_members(([3], []), auto_finalize=False)
+        leader.acknowledge_all(2)
+    successor.step(replicate())
+    if order == "overtaken":
+        successor.step(timeout_now)
+    successor.receive(MsgRequestVoteResponse, 2)
+    assert successor.leads
+    successor.acknowledge_all(2)
+    assert successor.raft.is_in_membership_change() == is_aborted
