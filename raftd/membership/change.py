@@ -365,10 +365,12 @@ class Membership:
         """Return the facts after a roll call. If another node leads by then, no voter counts."""
         with self.planned.holding():  # Or this leader might hand over before it has the result.
             facts = await self.planned.roll_call.take(voters, deadline)
-        if facts is None:
-            unknown = dict.fromkeys(voters, Lag("was not checked, because the leader changed"))
-            facts = replace(self._node.cluster.facts(), lagging=unknown)
-        return facts
+        return self._unchecked(voters) if facts is None else facts
+
+    def _unchecked(self, voters: frozenset[int]) -> Facts:
+        """Return the facts of a former leader, which can call no roll."""
+        unknown = dict.fromkeys(voters, Lag("was not checked, because the leader changed"))
+        return replace(self._node.cluster.facts(), lagging=unknown)
 
     async def _require_caught_up(self, node_id: int, deadline: float, arrival: _Arrival) -> None:
         """Raise LEARNER_LAGGING if a learner cannot be promoted now.
@@ -424,6 +426,9 @@ class Membership:
         has_ended = now.config_index != before.config_index
         if has_ended and ({*voters}, {*reply.after.learners}) == ({*now.voters}, {*now.learners}):
             reply.index = now.config_index
+            if not (request.unsafe or self._node.is_leader):
+                # A handover fails if the successor has frozen, which health does not show yet.
+                judge_outcome(reply, self._unchecked(voters), voters)
             return reply
         self._require_not_overtaken(arrival)
         if has_ended:

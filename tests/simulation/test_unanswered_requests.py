@@ -287,3 +287,10 @@ def test_a_second_finalize_is_not_denied_after_a_reversal(cluster, monkeypatch, 
         done(run, 1, kind=Change.PROMOTE, id=3, wait=True)
     assert run.wait(30_000.0, second.has_come)
     assert (second.error.code, second.error.outcome) == (Code.CANCELLED, Outcome.UNKNOWN)
+
+
+@pytest.mark.parametrize("asked", [1, 2])
+def test_a_finalize_does_not_count_the_successor_of_a_failed_handover(cluster, asked):
+    run = cluster(4)
+    _force_with_a_failing_handover(run)
+    assert done(run, asked, kind=Change.FINALIZE).quorum_after.tolerance == 0
