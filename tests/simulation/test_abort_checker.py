@@ -46,3 +46,11 @@ def test_an_abort_that_keeps_the_plan_is_detected(run, late):
     with MUTANTS["combined-abort-keeps-the-plan"](), pytest.raises(Violation) as caught:
         add_and_abort(run, late)
     assert caught.value.check == ("answer_done" if late else "abort_final")
+
+
+def test_a_finalize_without_a_command_is_a_violation(cluster):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2])
+    run.world.perform(1, lambda node: node.engine.call(node.raw.propose_finalize))
+    with pytest.raises(Violation, match="without a command"):
+        run.wait(1000.0)

@@ -15,7 +15,7 @@ outcome claims nothing. The checks, by their ids:
 ``plan_kept``
     A plan is recorded in the configuration that it expects, replaces no other change, and does not
     follow its own Begin. No Begin comes without a plan, or removes a member that the plan did not
-    name or leave out when it was recorded.
+    name or leave out when it was recorded. A held change is finalized only after a command.
 """
 
 from __future__ import annotations
@@ -126,6 +126,8 @@ class AnswerChecker:
                 fault = "begins a change without a plan"
             elif unasked := leaving - self._may_leave:
                 fault = f"removes {sorted(unasked)}, which no command has asked for"
+        elif state.event == FINALIZE and before.is_held and before.plan is None:
+            fault = "finalizes a held change without a command"
         if fault:
             raise self._run.violation("plan_kept", f"entry {state.index} {fault}")
 
