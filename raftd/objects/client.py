@@ -74,7 +74,7 @@ class ObjectClient:
         # These clients do not retry, because `Retries` does.
         self._blocking = NodeClient(*sockets, retries=False)
         self._asynchronous = AsyncClient.like(self._blocking)
-        self._has_one_node = len(sockets) == 1
+        self._nodes = len(sockets)
         self._expects_node = True  # False for a `SharedNode` outside of start() and close().
 
     def connect(self, target: R, name: str | None = None) -> R:
@@ -220,7 +220,7 @@ class _ClientLink(RemoteRoute):
                 node_id, version = outcome(answer)
             except AttributeError:
                 node_id, version = 0, ROWS_VERSION  # A node of 0.2.0 does not tell.
-            self._node_id = node_id if self._client._has_one_node else 0
+            self._node_id = node_id if self._client._nodes == 1 else 0
             self._cluster_version = max(version, ROWS_VERSION)
         return self._cluster_version
 
@@ -246,8 +246,11 @@ class _ClientLink(RemoteRoute):
         return (reply.result, reply.state == "applied") if is_known else None
 
     def back_off(self, retries: Retries, error: AdminError) -> Steps[object]:
-        if error.code == Code.OUTVOTED and not self._client._has_one_node:
+        if error.code == Code.OUTVOTED and self._client._nodes != 1:
             error.retryable = True  # The next attempt goes to another member.
+        # No repair brings a removed node back, so a watch must end if there are only those.
+        retries.non_members = retries.non_members + 1 if error.code == Code.NOT_MEMBER else 0
+        error.retryable |= 0 < retries.non_members < self._client._nodes
         return (yield float(retries.after(error)))
 
     # --- reads --------------------------------------------------------------------------------

@@ -72,6 +72,7 @@ class Retries:
         deadline: When the call ends, by `time.monotonic`.
         batch_key: The key of a batch in which the call may have run; empty once that is settled.
         has_tried: An attempt has ended without a result.
+        non_members: How many attempts in a row have reached a node that is not a member.
         version: The version of the method to ask for. It is lowered while some member lacks it.
 
     Raises:
@@ -85,6 +86,7 @@ class Retries:
         self.key, self.version, self._caller = call.idempotency_key, call.spec.version, caller
         self.batch_key, self._position = "", 0
         self.has_tried = False
+        self.non_members = 0
         self._is_repetition = False  # The key is from an error with an unknown outcome.
         self._is_answered = False
         if not self.key:
