@@ -202,6 +202,9 @@ class Versions:
         if self.current >= version:
             return None
         obstacles = self.obstacles(version)
+        is_held_back = any(self.of(k).supported for k in obstacles)
+        if not is_held_back and (error := self._outdated_error()):
+            return error
         text = f"{what} needs cluster version {version}, and this cluster has {self.current}"
         if not obstacles:
             return AdminError(
@@ -274,7 +277,7 @@ class Versions:
         """Return an error if some member could not apply a command; otherwise None."""
         hosted = self._applier.named(name)
         if name and self.current < NAMED_MACHINES_VERSION:
-            return self._check_version(NAMED_MACHINES_VERSION, f"the state machine {name!r}")
+            return self.refusal(NAMED_MACHINES_VERSION, f"the state machine {name!r}")
         known = {} if hosted.name in BUILT_IN else self._known_features()
         members = [each.get(hosted.name, frozenset()) for each in known.values()]
         try:
@@ -286,13 +289,18 @@ class Versions:
             return None  # The command is malformed, which `apply` reports.
         if unrecorded and self.due(name) is not None:
             text = f"the cluster is about to record {unrecorded}"
-            return AdminError(Code.UNSUPPORTED, text, hint="try again", retryable=True)
+            waiting = AdminError(Code.UNSUPPORTED, text, hint="try again", retryable=True)
+            return self._outdated_error() or waiting
         if not lacking:
-            return self._check_version(version, "this command")
+            return self.refusal(version, "this command")
         lacking = {k: encodable(str(what)) for k, what in lacking.items()}
-        if all(self.of(k).features is None for k in lacking) and (error := self.outdated_error()):
+        is_final = getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command)
+        is_by_records = all(self.of(k).features is None for k in lacking)
+        # A missed entry may hold the call's collection, schema or idempotency key. But a call
+        # that has an earlier version need not wait if a connected member lacks this one.
+        if (is_final or is_by_records) and (error := self._outdated_error()):
             return error
-        if getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command):
+        if is_final:
             now = self._node.loop.time()
             self._lacked |= {k: (what[:_TEXT_MAX], known[k], now) for k, what in lacking.items()}
         return AdminError(
@@ -302,13 +310,7 @@ class Versions:
             details={"reason": "lacks", "members": ",".join(map(str, lacking))},
         )
 
-    def _check_version(self, version: int, what: str) -> AdminError | None:
-        if (refusal := self.refusal(version, what)) is None or refusal.retryable:
-            return refusal
-        is_held_back = any(self.of(k).supported for k in self.obstacles(version))
-        return refusal if is_held_back else self.outdated_error() or refusal
-
-    def outdated_error(self) -> AdminError | None:
+    def _outdated_error(self) -> AdminError | None:
         """Return why this node may have missed entries, and must not refuse by its own state.
 
         At these errors the clients of every release try another member.

@@ -316,9 +316,7 @@ class Service(Relaying):
             return None
         if member.applier.sessions.lookup(propose.key.encode()) is not None:
             return None  # A repetition stores nothing, and must get the first result.
-        refusal = member.versions.check(request.state_machine, propose.prerequisite)
-        # The idempotency key or the schema may be in an entry that this node has missed.
-        return refusal and (member.versions.outdated_error() or refusal)
+        return member.versions.check(request.state_machine, propose.prerequisite)
 
     def _repeated(self, request: Request) -> Applied | None:
         """Return the first result of a proposal that was applied with its idempotency key.

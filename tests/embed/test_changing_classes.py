@@ -91,6 +91,23 @@ def test_a_repetition_with_a_new_field_gets_its_result_from_a_member_that_missed
     assert not missing_code(cluster.node(1))
     with Client(cluster.socket(3), cluster.socket(1)) as client:
         assert propose_with(client, "tags", "once").index == first.index
+    assert not cluster[3]._raftd.state.link.access.running().versions.lacking_code()
+
+
+def test_a_member_without_a_leader_does_not_promise_a_schema(start):
+    declare("name")
+    cluster = start(raftd.ReplicatedSet, 2)
+    job = declare("name", ("owner", str, ""))
+    cluster.restart(1)
+    cluster.sync()
+    cluster.stop(1)
+    cluster.restart(2)
+    command = ObjectCall(raftd.ReplicatedSet.add._raftd_spec, "", [job(4, "me")], {}).command()
+    with (
+        Client(cluster.socket(2), retries=False) as client,
+        pytest.raises(raftd.AdminError, match="no quorum"),
+    ):
+        client.call(admin.propose(command, ""))
 
 
 @pytest.mark.parametrize("version", [3, 4])

@@ -9,7 +9,11 @@ import uuid
 import pytest
 
 import raftd
+from raftd.consensus.sync import Lag, Sync
+from raftd.duties.versions import Versions
+from raftd.objects.format.calls import ObjectCall
 from raftd.state_machine.applier import ApplyError
+from raftwire import Client, admin
 from tests.harness.ctl import run_ctl
 from tests.repo.tree import ROOT
 
@@ -123,6 +127,40 @@ def test_a_client_leaves_a_member_that_is_cut_off_during_an_upgrade(start):
         assert remote.price() == 10
 
 
+class Shelves(raftd.Replicated):
+    @raftd.replicated
+    def build(self):
+        self.top = raftd.ReplicatedSet()
+
+
+def test_a_client_leaves_a_member_that_has_missed_a_new_collection(start):
+    cluster = start(Shelves, 3)
+    cluster.partition(3)
+    cluster.wait_for(lambda: not cluster.node(3).leader)
+    cluster[1].build()
+    command = ObjectCall(raftd.ReplicatedSet.add._raftd_spec, "top", ["tea"], {}).command()
+    with Client(cluster.socket(3), cluster.socket(1)) as client:
+        client.call(admin.propose(command, "once"))
+    assert "tea" in cluster[1].top
+
+
+def test_a_lagging_member_refuses_only_by_the_announcements_of_the_others(start, monkeypatch):
+    cluster = start(Shop, 2)
+    cluster.restart(2, Shop2)
+    cluster.sync()
+    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    monkeypatch.setattr(Sync, "own_lag", lambda _: Lag("waits for a snapshot", True))
+    assert cluster[2].price() == 10
+    monkeypatch.setattr(Versions, "consider", lambda _: None)
+    monkeypatch.setattr(Versions, "current", 1)  # As before its first snapshot.
+    with (
+        Client(cluster.socket(2), retries=False) as client,
+        pytest.raises(raftd.AdminError) as caught,
+    ):
+        client.kv.put("a", "b")
+    assert caught.value.code in ("NO_LEADER", "NO_QUORUM")
+
+
 def test_a_removed_member_says_so_instead_of_waiting_for_news_of_the_others(start):
     cluster = start(Shop, 2)
     cluster.restart(2, Shop2)
@@ -133,6 +171,21 @@ def test_a_removed_member_says_so_instead_of_waiting_for_news_of_the_others(star
     cluster.wait_for(lambda: not cluster.node(2).leader)
     with pytest.raises(raftd.AdminError, match="not a member"):
         cluster[2].price()
+
+
+def test_a_client_leaves_a_removed_member_if_it_knows_another(start):
+    cluster = start(Shop, 3)
+    for id in (3, 2):
+        run_ctl("-s", str(cluster.socket(1)), "member", "remove", str(id), "--yes")
+        cluster.wait_for(lambda id=id: cluster.node(id).client.status().role == "removed")
+    with raftd.ObjectClient(*map(cluster.socket, (3, 2, 1))) as client:
+        assert client.connect(Shop()).pay(1) == 1
+    with (
+        raftd.ObjectClient(*map(cluster.socket, (3, 2))) as client,
+        pytest.raises(raftd.AdminError, match="not a member") as caught,
+    ):
+        client.connect(Shop()).pay(1)
+    assert not caught.value.retryable  # A watch would wait for ever.
 
 
 def test_a_member_that_may_have_missed_the_cluster_version_does_not_refuse_by_its_own(start):
