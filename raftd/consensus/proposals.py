@@ -76,8 +76,11 @@ _HELD_CODES: Final = frozenset(
 """After these refusals of a leader a forwarded proposal is held for the next one."""
 
 
-Check = Callable[[str, bytes], AdminError | None]
-"""Returns the refusal of a command for a state machine; None: all members can apply it."""
+Check = Callable[[str, bytes, bool], AdminError | None]
+"""Returns the refusal of a command for a state machine; None: all members can apply it.
+
+The flag says that this node's state counts as current, so the command is not checked again.
+"""
 
 
 class Proposals(AdmittedRequests):
@@ -101,7 +104,7 @@ class Proposals(AdmittedRequests):
         # A held proposal may have a condition, so each must be checked, at most until then.
         self._has_conditions = False
         self._conditions_until = 0.0
-        self.guard("", (), (), lambda machine, data: None)
+        self.guard("", (), (), lambda machine, data, is_current: None)
 
     def __len__(self) -> int:
         """Return the number of proposals that wait for an answer."""
@@ -169,10 +172,10 @@ class Proposals(AdmittedRequests):
         self._conditions_until = max(self._conditions_until, proposal.deadline)
         return proposal
 
-    def _vet(self, machine: str, data: bytes) -> AdminError | None:
+    def _vet(self, machine: str, data: bytes, *, is_current: bool = False) -> AdminError | None:
         if machine and machine not in self._hosted:
             return no_such_machine(machine)
-        return self._check(machine, data) if machine in self._checked else None
+        return self._check(machine, data, is_current) if machine in self._checked else None
 
     @property
     def _stays_leader(self) -> bool:
@@ -421,7 +424,7 @@ class Proposals(AdmittedRequests):
         """As leader, refuse a command for a named machine unless all members can apply it."""
         if term != self._raft.term or not self._raft.is_leader():
             return True  # It is refused for that, and sent to the next leader.
-        refusal = self._vet(machine_name(context), data)
+        refusal = self._vet(machine_name(context), data, is_current=True)
         if refusal is not None:
             # This leader may not have applied the entry that raised the version yet.
             code = Code.NOT_LEADER if refusal.retryable else Code[refusal.code]

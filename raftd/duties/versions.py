@@ -8,10 +8,11 @@ and proposes what a replicated object wants recorded about them.
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.pending import HOLD_ELECTIONS, CallbackClient
+from raftd.consensus.pending import HOLD_ELECTIONS, CallbackClient, Client
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.catalog import Features, features_of
 from raftd.state_machine.hosted import HostedMachine
@@ -207,9 +208,7 @@ class Versions:
             return error
         text = f"{what} needs cluster version {version}, and this cluster has {self.current}"
         if not obstacles:
-            return AdminError(
-                Code.UNSUPPORTED, f"{text}; it is being raised", hint="try again", retryable=True
-            )
+            return _try_again(f"{text}; it is being raised")
         return AdminError(
             Code.UNSUPPORTED,
             in_lines(text, *(f"node {k} {why}" for k, why in obstacles.items())),
@@ -273,10 +272,53 @@ class Versions:
             }
         return {node_id: what for node_id, (what, _, _) in self._lacked.items() if what}
 
-    def check(self, name: str, command: bytes) -> AdminError | None:
-        """Return an error if some member could not apply a command; otherwise None."""
+    def confirm(
+        self,
+        refusal: AdminError | None,
+        check_again: Callable[[], AdminError | None],
+        client: Client,
+        request_id: int,
+        seconds: float,
+    ) -> AdminError | None:
+        """Give ``client`` a refusal of `check` after a linearizable read; return any other one.
+
+        An entry that this node has missed may hold the command's collection, schema or idempotency
+        key, or the upgrade of a member. A command that passes then is not proposed, because later
+        ones may have overtaken it.
+        """
+        if refusal is None or refusal.code != Code.UNSUPPORTED:
+            return refusal
+        if refusal.details.get("reason") == "state_machine":
+            return refusal  # No entry changes what this node hosts.
+        node = self._node
+
+        def answer(result: int | AdminError) -> None:
+            if not isinstance(result, AdminError):
+                error = check_again() or _try_again(
+                    f"node {node.id} has only now learned that the cluster can apply this command"
+                )
+            elif result.code == Code.TIMEOUT:  # Its text is about a read.
+                error = node.cluster.expired_error(seconds, node.loop.time())
+            else:
+                error = result
+            client.request_failed(request_id, error)
+
+        return node.read(CallbackClient(answer), 0, None, seconds)
+
+    def propose(
+        self, client: Client, command: bytes, key: str, seconds: float, name: str
+    ) -> AdminError | None:
+        """Propose a command of this process, and `confirm` a refusal."""
+        refusal = self._node.propose(client, 0, command, key, seconds, name)
+        return self.confirm(refusal, partial(self.check, name, command), client, 0, seconds)
+
+    def check(self, name: str, command: bytes, is_current: bool = True) -> AdminError | None:
+        """Return an error if some member could not apply a command; otherwise None.
+
+        Health reports the refusal only if this node's state ``is_current``.
+        """
         hosted = self._applier.named(name)
-        if name and self.current < NAMED_MACHINES_VERSION:
+        if hosted is not self._applier.default and self.current < NAMED_MACHINES_VERSION:
             return self.refusal(NAMED_MACHINES_VERSION, f"the state machine {name!r}")
         known = {} if hosted.name in BUILT_IN else self._known_features()
         members = [each.get(hosted.name, frozenset()) for each in known.values()]
@@ -288,19 +330,11 @@ class Versions:
         except Exception:
             return None  # The command is malformed, which `apply` reports.
         if unrecorded and self.due(name) is not None:
-            text = f"the cluster is about to record {unrecorded}"
-            waiting = AdminError(Code.UNSUPPORTED, text, hint="try again", retryable=True)
-            return self._outdated_error() or waiting
+            return _try_again(f"the cluster is about to record {unrecorded}")
         if not lacking:
             return self.refusal(version, "this command")
         lacking = {k: encodable(str(what)) for k, what in lacking.items()}
-        is_final = getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command)
-        is_by_records = all(self.of(k).features is None for k in lacking)
-        # A missed entry may hold the call's collection, schema or idempotency key. But a call
-        # that has an earlier version need not wait if a connected member lacks this one.
-        if (is_final or is_by_records) and (error := self._outdated_error()):
-            return error
-        if is_final:
+        if is_current and getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command):
             now = self._node.loop.time()
             self._lacked |= {k: (what[:_TEXT_MAX], known[k], now) for k, what in lacking.items()}
         return AdminError(
@@ -311,9 +345,10 @@ class Versions:
         )
 
     def _outdated_error(self) -> AdminError | None:
-        """Return why this node may have missed entries, and must not refuse by its own state.
+        """Return why this node may have missed a raise of the cluster version.
 
-        At these errors the clients of every release try another member.
+        It needs no read, which a newcomer answers only after its first snapshot. At these errors
+        the clients of every release try another member.
         """
         cluster = self._node.cluster
         if self._node.is_leader or (cluster.leader and cluster.sync.own_lag() is None):
@@ -427,6 +462,10 @@ class Versions:
         self._in_flight, self._changed = False, True
         if not (isinstance(result, Applied) and result.outcome is ApplyOutcome.APPLIED):
             self._node.loop.call_at(self._node.loop.time() + 1.0, self.consider)
+
+
+def _try_again(text: str) -> AdminError:
+    return AdminError(Code.UNSUPPORTED, text, hint="try again", retryable=True)
 
 
 def _size(features: Features) -> int:

@@ -205,12 +205,12 @@ class Batcher:
             seconds = max(seconds, 0.001)  # The error of a last attempt names the real obstacle.
         if seconds <= 0:
             return _not_sent()
-        if isinstance(entry, _Single):
-            command = entry.command
-        else:
-            utf8 = features_at(member.versions.current).utf8_text
-            command = batch_command(entry.calls, machine.seen, machine.version, utf8=utf8)
         client = CallbackClient(partial(self._answered, entry, slots, member.loop))
+        if isinstance(entry, _Single):
+            return member.versions.propose(client, entry.command, entry.key, seconds, self._name)
+        utf8 = features_at(member.versions.current).utf8_text
+        command = batch_command(entry.calls, machine.seen, machine.version, utf8=utf8)
+        # A refusal need not be confirmed, since the calls continue alone.
         return member.consensus.propose(client, 0, command, entry.key, seconds, self._name)
 
     def _answered(

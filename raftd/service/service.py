@@ -304,19 +304,29 @@ class Service(Relaying):
                 self.audit.proposed(caller.user, request, verb, caller.via)
         if refused is not None:
             self._node.counters.proposals_refused += 1
-        elif client is not caller:
+            again, seconds = partial(self._check_again, request), seconds_of(request)
+            return self.member.versions.confirm(refused, again, caller, request.id, seconds)
+        if client is not caller:
             response = Response(id=request.id)
             response.propose.outcome = _SUBMITTED  # type: ignore[assignment]
             caller.send(response)
-        return refused
+        return None
 
-    def _check_prerequisite(self, request: Request) -> AdminError | None:
+    def _check_again(self, request: Request) -> AdminError | None:
+        propose = request.propose
+        if propose.prerequisite and (unmet := self._check_prerequisite(request, is_current=True)):
+            return unmet
+        return self.member.versions.check(request.state_machine, propose.data)
+
+    def _check_prerequisite(
+        self, request: Request, *, is_current: bool = False
+    ) -> AdminError | None:
         member, propose = self.member, request.propose
         if member.versions.current < PREREQUISITES_VERSION:
             return None
         if member.applier.sessions.lookup(propose.key.encode()) is not None:
             return None  # A repetition stores nothing, and must get the first result.
-        return member.versions.check(request.state_machine, propose.prerequisite)
+        return member.versions.check(request.state_machine, propose.prerequisite, is_current)
 
     def _repeated(self, request: Request) -> Applied | None:
         """Return the first result of a proposal that was applied with its idempotency key.

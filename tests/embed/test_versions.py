@@ -4,7 +4,9 @@ import asyncio
 import json
 import random
 import runpy
+import threading
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -125,6 +127,37 @@ def test_a_client_leaves_a_member_that_is_cut_off_during_an_upgrade(start):
         cluster.partition(3)
         cluster.wait_for(lambda: not cluster.node(3).leader)
         assert remote.price() == 10
+
+
+@pytest.mark.parametrize("leader", [1, 3])
+@pytest.mark.parametrize("way", ["node", "client"])
+def test_a_member_that_takes_itself_for_current_does_not_lower_a_version(
+    start, monkeypatch, leader, way
+):
+    cluster = start(Shop, 3)
+    for id in (3, 1):
+        cluster.restart(id, Shop2)
+    cluster.sync()
+    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", str(leader))
+    with raftd.ObjectClient(cluster.socket(3)) as client, ThreadPoolExecutor() as pool:
+        shop = cluster[3] if way == "node" else client.connect(Shop2())
+        assert shop.price() == 10
+        checked, upgraded, check = threading.Event(), threading.Event(), Versions._lacking
+
+        def freeze(versions, *arguments):
+            lacking = check(versions, *arguments)
+            if versions._node.id == 3:
+                checked.set()
+                upgraded.wait(30)
+            return lacking
+
+        monkeypatch.setattr(Versions, "_lacking", freeze)
+        price = pool.submit(shop.price.options(idempotency_key="alone", timeout=60))
+        assert checked.wait(30)
+        cluster.restart(2, Shop2)
+        cluster.wait_for(lambda: cluster[1].price() == 12)
+        upgraded.set()
+        assert price.result() == 12
 
 
 class Shelves(raftd.Replicated):
