@@ -59,6 +59,7 @@ class Progress:
         pending_request_snapshot: The least index of a snapshot that the follower asked for; 0:
             it asked for none.
         recent_active: Whether it has sent a message since the last check of the quorum.
+        was_active: The value of `recent_active` that this check found.
         ins: The append messages in flight to it; empty unless the state is `Replicate`.
         commit_group_id: Its commit group; 0: none.
         committed_index: The highest commit index that it has reported.
@@ -91,6 +92,7 @@ class Progress:
         self.next_idx = next_idx
         self.pending_request_snapshot = 0
         self.recent_active = False
+        self.was_active = False
         self.committed_index = 0
         self.sent_commit = 0
         self.catch_up: CatchUp | None = None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raft import (
     StateRole,
 )
@@ -10,6 +12,7 @@ from raft.eraftpb import (
     MsgAppend,
     MsgAppendResponse,
     MsgHeartbeat,
+    MsgHeartbeatResponse,
     MsgTimeoutNow,
     RemoveNode,
 )
@@ -81,4 +84,33 @@ def test_a_removed_leader_chooses_an_active_successor() -> None:
     for node_id in (2, 3):
         leader.receive(MsgAppendResponse, node_id, index=3)
     leader.raft.prs.progress[2].recent_active = False
+    assert [m.to for m in of_type(leader.apply_now(), MsgTimeoutNow)] == [3]
+
+
+@pytest.mark.parametrize(
+    ("successor", "checks", "answers", "chosen"),
+    [(2, 1, [], 2), (2, 1, [3], 2), (None, 1, [3], 3), (2, 2, [], 3)],
+    ids=["no answer yet", "another answers first", "none is named", "silent for a whole period"],
+)
+def test_the_choice_of_a_successor_just_after_a_check_of_the_quorum(
+    successor: int | None, checks: int, answers: list[int], chosen: int
+) -> None:
+    leader = a_leader(voters=[1, 2, 3, 4], check_quorum=True)
+    leader.propose_members(([2, 3, 4], []), auto_finalize=False, successor=successor)
+    leader.acknowledge_all(2, 3, 4)
+    for _ in range(checks):
+        leader.acknowledge_all(3, 4)
+        leader.tick(leader.raft.config.election_tick)
+    for node_id in answers:
+        leader.receive(MsgHeartbeatResponse, node_id)
+    leader.node.propose_finalize()
+    assert [m.to for m in of_type(leader.pump(), MsgTimeoutNow)] == [chosen]
+
+
+def test_a_leader_that_is_removed_just_after_a_check_of_the_quorum_hands_over() -> None:
+    leader = a_leader(check_quorum=True)
+    leader.propose_change(v1(RemoveNode, 1))
+    leader.applies = False
+    leader.acknowledge_all(3)
+    leader.tick(leader.raft.config.election_tick)
     assert [m.to for m in of_type(leader.apply_now(), MsgTimeoutNow)] == [3]
