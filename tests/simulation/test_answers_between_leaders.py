@@ -139,6 +139,19 @@ def test_a_transfer_is_in_doubt_once_its_target_was_told_to_campaign(cluster):
     assert "may still be elected" in error.hint
 
 
+def test_a_leader_that_is_removed_during_a_transfer_does_not_report_a_missing_leader(cluster):
+    run = cluster(4)
+    done(run, 1, kind=Change.BEGIN, voters=[2, 3, 4], successor=4)
+    run.freeze(4)
+    ask(run.world, 1, 30.0, member_change=Change(kind=Change.FINALIZE, unsafe=True))
+    assert run.wait(1000.0, lambda: run.world.nodes[1].engine.unapplied("FINALIZE"))
+    error = run.request(1, 5.0, transfer_leader={"id": 4}).error
+    assert run.world.leader()
+    assert (error.code, error.outcome) == (Code.TRANSFER_FAILED, Outcome.UNKNOWN)
+    assert "cannot tell" in error.message
+    assert "ask a member" in error.hint
+
+
 def test_a_campaign_without_a_majority_advises_how_to_get_one(cluster):
     run = cluster()
     done(run, 1, kind=Change.BEGIN, voters=[1, 4], addrs={4: "host4"})

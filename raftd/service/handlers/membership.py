@@ -399,6 +399,14 @@ class MembershipService(HandlerGroup):
     def _transfer_error(self, target: int, term: int, last_index: int) -> AdminError:
         """Return the failure of a transfer that began at this term and end of the log."""
         view, progress = self._view, self._view.members.get(target)
+        if view.outside and not view.last_leader:  # No later leader contacts this node.
+            return AdminError(
+                Code.TRANSFER_FAILED,
+                f"node {view.id} has left the cluster, and cannot tell whether node {target} leads",
+                hint="ask a member: raftctl status",
+                outcome=Outcome.UNKNOWN,
+                details={"leader": 0},
+            )
         if self._node.leading_term == term:
             # Only a target with the whole log is told to campaign.
             lags = progress is not None and progress.matched < last_index
