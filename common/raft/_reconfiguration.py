@@ -193,14 +193,13 @@ class MembershipPart(LeaderPart[StorageT]):
             (
                 may_lag and node_id != successor,
                 -progress[node_id].matched,
+                node_id != self.transfer.target,  # A second candidate would split the votes.
                 node_id != successor,
                 not progress[node_id].recent_active,
                 node_id,
             )
             for node_id in voters
-            if node_id != self.id
-            # A check of the quorum clears `recent_active` until the voter's next answer.
-            and (progress[node_id].recent_active or progress[node_id].was_active)
+            if node_id != self.id and progress[node_id].active_ticks
         ]
         return min(candidates)[-1] if candidates else INVALID_ID
 

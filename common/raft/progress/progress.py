@@ -59,7 +59,8 @@ class Progress:
         pending_request_snapshot: The least index of a snapshot that the follower asked for; 0:
             it asked for none.
         recent_active: Whether it has sent a message since the last check of the quorum.
-        was_active: The value of `recent_active` that this check found.
+        active_ticks: The ticks until it has been silent for an election timeout; 0: it has, or
+            it has not answered this leader yet. A check of the quorum does not change it.
         ins: The append messages in flight to it; empty unless the state is `Replicate`.
         commit_group_id: Its commit group; 0: none.
         committed_index: The highest commit index that it has reported.
@@ -92,7 +93,7 @@ class Progress:
         self.next_idx = next_idx
         self.pending_request_snapshot = 0
         self.recent_active = False
-        self.was_active = False
+        self.active_ticks = 0
         self.committed_index = 0
         self.sent_commit = 0
         self.catch_up: CatchUp | None = None
@@ -103,6 +104,11 @@ class Progress:
         self.paused = False
         self.pending_snapshot = 0
         self.ins.reset()
+
+    def mark_active(self, election_tick: int) -> None:
+        """Record a sign of life, for the check of the quorum and the choice of a successor."""
+        self.recent_active = True
+        self.active_ticks = election_tick + 1  # The first tick may follow at once.
 
     def become_probe(self) -> None:
         """Send one message at a time, after `matched` or after a snapshot that has not failed."""

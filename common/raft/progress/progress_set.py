@@ -360,6 +360,5 @@ class ProgressSet:
         active = {node_id for node_id, p in self.progress.items() if p.recent_active}
         active.add(perspective_of)
         for node_id, progress in self.progress.items():
-            progress.was_active = progress.recent_active
             progress.recent_active = node_id == perspective_of
         return all_have_quorum(self.quorum_rule, active)

@@ -50,7 +50,7 @@ def test_an_inactive_voter_is_not_chosen_as_successor() -> None:
     leader.receive(MsgAppendResponse, 2, index=3)
     progress = leader.raft.prs.progress
     assert progress[2].matched > progress[3].matched
-    progress[2].recent_active = False
+    progress[2].active_ticks = 0
     assert leader.raft._best_voter([2, 3], may_lag=True) == 3
 
 
@@ -114,3 +114,43 @@ def test_a_leader_that_is_removed_just_after_a_check_of_the_quorum_hands_over() 
     leader.acknowledge_all(3)
     leader.tick(leader.raft.config.election_tick)
     assert [m.to for m in of_type(leader.apply_now(), MsgTimeoutNow)] == [3]
+
+
+@pytest.mark.parametrize("check_quorum", [True, False])
+@pytest.mark.parametrize("successor", [None, 2])
+@pytest.mark.parametrize("removed", [False, True], ids=["before Finalize", "on removal"])
+def test_a_voter_that_is_silent_for_an_election_timeout_is_not_chosen_for_its_longer_log(
+    check_quorum: bool, successor: int | None, removed: bool
+) -> None:
+    leader = a_leader(voters=[1, 2, 3, 4], check_quorum=check_quorum)
+    leader.propose_members(([2, 3, 4], []), auto_finalize=False, successor=successor)
+    leader.acknowledge_all(2, 3, 4)
+    if removed:
+        leader.applies = False
+        leader.node.propose_finalize(hand_over=False)
+        leader.pump()
+        leader.acknowledge_all(2, 3, 4)
+    leader.node.propose(b"", b"x")
+    leader.pump()
+    leader.acknowledge_all(2)
+    for _ in range(leader.raft.config.election_tick + 1):
+        leader.tick(1)
+        for node_id in (3, 4):
+            leader.receive(MsgHeartbeatResponse, node_id)
+    if removed:
+        assert [m.to for m in of_type(leader.apply_now(), MsgTimeoutNow)] == [3]
+    else:
+        leader.node.propose_finalize()
+        assert leader.raft.lead_transferee == 3
+
+
+@pytest.mark.parametrize(("has_log", "told"), [((2, 3), {3}), ((2,), {2})])
+def test_a_leader_that_is_removed_during_a_transfer_tells_only_one_voter_to_campaign(
+    has_log: tuple[int, ...], told: set[int]
+) -> None:
+    leader = a_leader()
+    leader.propose_change(v1(RemoveNode, 1))
+    leader.applies = False
+    leader.acknowledge_all(*has_log)
+    leader.node.transfer_leader(3)
+    assert {m.to for m in of_type(leader.pump() + leader.apply_now(), MsgTimeoutNow)} == told
