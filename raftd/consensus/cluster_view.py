@@ -394,21 +394,21 @@ class ClusterView:
     def best_successor(self, among: Container[int] | None = None, *, old: bool = False) -> int:
         """Return the sound, connected voter with the longest log, to hand over to; 0 if none.
 
-        Not only one that the core calls active: just after it has checked its quorum none is.
+        Silent voters come last, but count: a leader that was just elected has heard nobody.
         ``among``: only one of these members. If joint, it is a new voter, or an ``old`` one.
         """
         prs = self._raft.prs
         half = prs.configuration if old else prs.next_configuration or prs.configuration
         voters = half.voters - self.outvoted().keys()
         candidates = [
-            (-progress.matched, peer_id)
+            (not progress.active_ticks, -progress.matched, peer_id)
             for peer_id, progress in prs.iter()
             if peer_id != self.id
             and peer_id in voters
             and self.reachable(peer_id)
             and (among is None or peer_id in among)
         ]
-        return min(candidates)[1] if candidates else 0
+        return min(candidates)[-1] if candidates else 0
 
     def not_member_error(self) -> AdminError:
         """Return the refusal of requests that only a member can serve."""

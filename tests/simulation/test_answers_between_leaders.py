@@ -228,3 +228,16 @@ def test_a_slow_new_leader_does_not_cancel_a_change_because_of_an_earlier_abort(
     answer = _ask_before_a_late_first_commit(run, kind=Change.CHANGE, voters=[2, 3, 4])
     assert run.wait(30_000.0, answer.has_come)
     assert answer.error is None
+
+
+def test_a_leader_steps_down_for_an_active_voter_while_a_silent_one_is_still_connected(cluster):
+    run = cluster()
+    leader = run.world.nodes[1]
+    progress = leader.raft.prs.progress
+    assert run.wait(1000.0, lambda: progress[2].matched == leader.raft.raft_log.last_index())
+    run.freeze(2)
+    run.wait(1300.0 * leader.engine.election_timeout)
+    assert leader.engine.cluster.reachable(2)
+    assert progress[2].matched == progress[3].matched
+    assert run.request(1, 5.0, transfer_leader={}).error is None
+    assert run.world.leader().id == 3
