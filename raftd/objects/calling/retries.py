@@ -106,6 +106,9 @@ class Retries:
         # The commands for this version; the first is the one to send.
         self._forms: list[bytes] = []
         self._first_refusal: AdminError | None = None  # That of an earlier form.
+        # The highest version in which the call may have run, once `version` is lower than that.
+        self._unknown_version = 0
+        self._unsupported: AdminError | None = None  # Why such a version could not be repeated.
 
     # --- after a batch ------------------------------------------------------------------------
 
@@ -169,10 +172,17 @@ class Retries:
         if self._first_refusal is not None and error.code in (Code.REFUSED, Code.TOO_LARGE):
             error = self._first_refusal
         too_new = error.details.get("reason") in ("lacks", "cluster_version")
-        # The key may have been used before every member had this version.
-        if (too_new or error.code == Code.REFUSED) and self.version > 1 and not self._may_have_run:
+        can_lower = self.version > 1 and not (self.batch_key or self._is_answered)
+        # The key may have been used before every member had this version. It admits one command,
+        # so an earlier version is safe even if this one has run.
+        if (too_new or error.code == Code.REFUSED) and can_lower:
+            if self._may_have_run:
+                self._unknown_version = max(self._unknown_version, self.version)
+                self._unsupported = error if too_new else self._unsupported
             self.version, self._forms, self._first_refusal = self.version - 1, [], None
             return 0.0
+        if error.code == Code.REFUSED and self._unsupported is not None:
+            error = self._unsupported  # That version may have the key.
         delay = max(self._backoff, error.retry_after_ms / 1000)
         self._backoff = min(2 * self._backoff, _BACKOFF_MAX_SECONDS)
         if last or not error.retryable or now + delay >= self.deadline:
@@ -182,7 +192,7 @@ class Retries:
     def note_answer(self) -> None:
         """Let further errors have the key, by which the caller can get the same answer again."""
         self._is_answered, self._forms, self._first_refusal = True, [], None
-        self._is_repetition = True
+        self._is_repetition, self._unknown_version, self._unsupported = True, 0, None
 
     @property
     def _may_have_run(self) -> bool:
@@ -200,8 +210,9 @@ class Retries:
             return AdminError(error.code, message, hint=_REPETITION_HINT, details=error.details)
         if not self._may_have_run:
             return error
+        version = self._unknown_version or self.version
         key = self.call.idempotency_key or "/".join(
-            ("call", self.key, ".".join(map(str, (self.version, *self._caller))))
+            ("call", self.key, ".".join(map(str, (version, *self._caller))))
         )
         known = error.outcome is not Outcome.UNKNOWN
         prefix = "the outcome of an earlier attempt is unknown; the last one failed: " * known
