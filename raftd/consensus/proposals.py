@@ -76,11 +76,11 @@ _HELD_CODES: Final = frozenset(
 """After these refusals of a leader a forwarded proposal is held for the next one."""
 
 
-Check = Callable[[str, bytes, bool], AdminError | None]
-"""Returns the refusal of a command for a state machine; None: all members can apply it.
+Check = Callable[[str, bytes], AdminError | None]
+"""Returns the refusal of a command for a state machine; None: all members can apply it."""
 
-The flag says that this node's state counts as current, so the command is not checked again.
-"""
+Confirm = Callable[[AdminError, str, bytes, Client, float], AdminError | None]
+"""Answers a client within so many seconds, after checking a refusal again; or returns an error."""
 
 
 class Proposals(AdmittedRequests):
@@ -104,7 +104,7 @@ class Proposals(AdmittedRequests):
         # A held proposal may have a condition, so each must be checked, at most until then.
         self._has_conditions = False
         self._conditions_until = 0.0
-        self.guard("", (), (), lambda machine, data, is_current: None)
+        self.guard("", (), (), lambda machine, data: None, lambda refusal, *_: refusal)
 
     def __len__(self) -> int:
         """Return the number of proposals that wait for an answer."""
@@ -123,10 +123,16 @@ class Proposals(AdmittedRequests):
     # --- from clients and followers -----------------------------------------------------------
 
     def guard(
-        self, default: str, hosted: Container[str], checked: Container[str], check: Check
+        self,
+        default: str,
+        hosted: Container[str],
+        checked: Container[str],
+        check: Check,
+        confirm: Confirm,
     ) -> None:
         """Set the state machines, and ``check`` for the commands of those in ``checked``."""
         self._default, self._hosted, self._checked, self._check = default, hosted, checked, check
+        self._confirm = confirm
 
     def propose(
         self,
@@ -172,10 +178,10 @@ class Proposals(AdmittedRequests):
         self._conditions_until = max(self._conditions_until, proposal.deadline)
         return proposal
 
-    def _vet(self, machine: str, data: bytes, *, is_current: bool = False) -> AdminError | None:
+    def _vet(self, machine: str, data: bytes) -> AdminError | None:
         if machine and machine not in self._hosted:
             return no_such_machine(machine)
-        return self._check(machine, data, is_current) if machine in self._checked else None
+        return self._check(machine, data) if machine in self._checked else None
 
     @property
     def _stays_leader(self) -> bool:
@@ -281,6 +287,8 @@ class Proposals(AdmittedRequests):
                 hint=refused.hint,
                 outcome=Outcome.NOT_APPLIED,
                 retry_after_ms=refused.retry_after_ms,
+                # The frame has no details, and a caller needs this one to try an earlier version.
+                details={"reason": "lacks"} if refused.code == Code.UNSUPPORTED else {},
             )
             self._fail((proposal,), error)
         if again:
@@ -424,12 +432,23 @@ class Proposals(AdmittedRequests):
         """As leader, refuse a command for a named machine unless all members can apply it."""
         if term != self._raft.term or not self._raft.is_leader():
             return True  # It is refused for that, and sent to the next leader.
-        refusal = self._vet(machine_name(context), data, is_current=True)
-        if refusal is not None:
-            # This leader may not have applied the entry that raised the version yet.
-            code = Code.NOT_LEADER if refusal.retryable else Code[refusal.code]
-            self._refuse_forward(peer_id, term, [context], code, refusal.message, refusal.hint)
-        return refusal is None
+        machine = machine_name(context)
+        if (refusal := self._vet(machine, data)) is None:
+            return True
+        # The follower may have applied entries that this leader has not.
+        refuse = partial(self._refuse_unsupported, peer_id, term, context)
+        seconds = self._config.election_timeout
+        if error := self._confirm(refusal, machine, data, CallbackClient(refuse), seconds):
+            refuse(error)
+        return False
+
+    def _refuse_unsupported(
+        self, peer_id: int, term: int, context: bytes, error: AdminError
+    ) -> None:
+        """Pass on a confirmed refusal; after any other error the follower forwards again."""
+        is_final = error.code == Code.UNSUPPORTED and not error.retryable
+        code = Code.UNSUPPORTED if is_final else Code.NOT_LEADER
+        self._refuse_forward(peer_id, term, [context], code, error.message, error.hint)
 
     def _refuse_writes(
         self, peer_id: int, items: list[tuple[bytes, bytes]], refusal: AdminError

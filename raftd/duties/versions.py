@@ -6,13 +6,14 @@ features of each member's custom state machines, so that they are known while th
 and proposes what a replicated object wants recorded about them.
 """
 
+import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
 from raftd.consensus.loop import RaftLoop
-from raftd.consensus.pending import HOLD_ELECTIONS, CallbackClient, Client
+from raftd.consensus.pending import HOLD_ELECTIONS, CallbackClient, Client, over_limit
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.catalog import Features, features_of
 from raftd.state_machine.hosted import HostedMachine
@@ -69,6 +70,7 @@ class Versions:
         self._reported: dict[int, dict[int, str]] = {}  # The same, as each member has announced it.
         node.cluster.lacking_code = self.lacking_code
         node.cluster.is_code_unchecked = self.is_code_unchecked
+        self._unconfirmed_bytes = 0
         self._in_flight = False
         self._changed = True
         self._seen = self.current
@@ -222,18 +224,24 @@ class Versions:
             },
         )
 
-    async def require(self, version: int, what: str) -> None:
+    async def require(self, version: int, what: str, seconds: float = math.inf) -> None:
         """Wait briefly for the cluster to reach ``version``; raise AdminError if it does not."""
-        node = self._node
+        if self.current >= version:
+            return
+        node, began = self._node, self._node.clock()
+        seconds = min(seconds, HOLD_ELECTIONS * node.election_timeout)
+
+        def is_current() -> bool:
+            return node.reads.age() <= node.clock() - began
 
         def decided() -> bool:
             lags = (0 < member.allowed < version for member in self.members().values())
-            return self.current >= version or any(lags)
+            return self.current >= version or (any(lags) and is_current())
 
-        timeout = HOLD_ELECTIONS * node.election_timeout
-        if self.current >= version:
-            return
-        if not await node.until(decided, node.loop.time() + timeout) and not node.reads.can_ask():
+        # Only a refusal waits for this read; otherwise later requests would overtake this one.
+        node.read(CallbackClient(lambda _: node.wake()), 0, None, seconds)
+        is_decided = await node.until(decided, node.loop.time() + seconds)
+        if not is_decided and not (is_current() and node.reads.can_ask()):
             raise node.cluster.no_leader_error()
         if (refused := self.refusal(version, what)) is not None:
             raise refused
@@ -274,28 +282,36 @@ class Versions:
 
     def confirm(
         self,
-        refusal: AdminError | None,
+        refusal: AdminError,
         check_again: Callable[[], AdminError | None],
         client: Client,
         request_id: int,
         seconds: float,
+        size: int = 0,
     ) -> AdminError | None:
         """Give ``client`` a refusal of `check` after a linearizable read; return any other one.
 
         An entry that this node has missed may hold the command's collection, schema or idempotency
         key, or the upgrade of a member. A command that passes then is not proposed, because later
         ones may have overtaken it.
+
+        Args:
+            size: The bytes that ``check_again`` keeps in memory meanwhile.
         """
-        if refusal is None or refusal.code != Code.UNSUPPORTED:
+        if refusal.code != Code.UNSUPPORTED:
             return refusal
         if refusal.details.get("reason") == "state_machine":
             return refusal  # No entry changes what this node hosts.
-        node = self._node
+        node, held = self._node, self._unconfirmed_bytes
+        if held and held + size > (most := node.config.max_pending_bytes):
+            words = f"{held} bytes of proposals wait for a leader"
+            return over_limit("max_pending_bytes", held, most, words)
 
         def answer(result: int | AdminError) -> None:
+            self._unconfirmed_bytes -= size
             if not isinstance(result, AdminError):
                 error = check_again() or _try_again(
-                    f"node {node.id} has only now learned that the cluster can apply this command"
+                    f"node {node.id} has only now learned that the cluster supports this request"
                 )
             elif result.code == Code.TIMEOUT:  # Its text is about a read.
                 error = node.cluster.expired_error(seconds, node.loop.time())
@@ -303,16 +319,24 @@ class Versions:
                 error = result
             client.request_failed(request_id, error)
 
-        return node.read(CallbackClient(answer), 0, None, seconds)
+        if (refused := node.read(CallbackClient(answer), 0, None, seconds)) is None:
+            self._unconfirmed_bytes += size
+        return refused
+
+    def _confirm_command(
+        self, refusal: AdminError, name: str, command: bytes, client: Client, seconds: float
+    ) -> AdminError | None:
+        again = partial(self.check, name, command, is_current=True)
+        return self.confirm(refusal, again, client, 0, seconds, len(command))
 
     def propose(
         self, client: Client, command: bytes, key: str, seconds: float, name: str
     ) -> AdminError | None:
         """Propose a command of this process, and `confirm` a refusal."""
         refusal = self._node.propose(client, 0, command, key, seconds, name)
-        return self.confirm(refusal, partial(self.check, name, command), client, 0, seconds)
+        return refusal and self._confirm_command(refusal, name, command, client, seconds)
 
-    def check(self, name: str, command: bytes, is_current: bool = True) -> AdminError | None:
+    def check(self, name: str, command: bytes, *, is_current: bool = False) -> AdminError | None:
         """Return an error if some member could not apply a command; otherwise None.
 
         Health reports the refusal only if this node's state ``is_current``.
@@ -379,7 +403,9 @@ class Versions:
         applier = self._applier
         names = applier.hosted.keys() if self.current < CLUSTER_VERSION_MAX else self._features
         checked = {"" if name == applier.default.name else name for name in names}
-        self._node.proposals.guard(applier.default.name, applier.hosted, checked, self.check)
+        self._node.proposals.guard(
+            applier.default.name, applier.hosted, checked, self.check, self._confirm_command
+        )
 
     # --- the leader ---------------------------------------------------------------------------
 

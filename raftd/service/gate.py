@@ -153,11 +153,13 @@ class Gate:
             except AdminError as error:
                 return error
             if body not in WITHOUT_DATA:
-                # Members of release 0.1b would apply a command without its scope.
-                return self._member.versions.refusal(
-                    KV_COMMANDS_VERSION, "a certificate with a prefix"
-                )
+                return self.prefix_refusal()
         return None
+
+    def prefix_refusal(self) -> AdminError | None:
+        """Return an error if the cluster version does not allow certificates with a prefix."""
+        # Members of release 0.1b would apply a command without its scope.
+        return self._member.versions.refusal(KV_COMMANDS_VERSION, "a certificate with a prefix")
 
     def own_leases(self, user: User, ids: list[int]) -> list[int]:
         """Return the leases among ``ids`` that a user may see and renew."""

@@ -103,7 +103,11 @@ class Service(Relaying):
     def serve(self, caller: Caller, request: Request) -> None:
         """Take a request; ``caller`` is answered, now or later."""
         if (refused := self.gate.check(caller.user, request, caller.via)) is not None:
-            caller.request_failed(request.id, refused)
+            if refused.details.get("reason") == "cluster_version":
+                again, seconds = self.gate.prefix_refusal, seconds_of(request)
+                refused = self.member.versions.confirm(refused, again, caller, request.id, seconds)
+            if refused is not None:
+                caller.request_failed(request.id, refused)
             return
         body = request.WhichOneof("body")
         if caller.user.name and not caller.via:
@@ -174,14 +178,9 @@ class Service(Relaying):
 
     async def _wait_for_version_2(self, request: Request, name: str) -> None:
         """Wait within the request's deadline, so that its client learns that nothing was done."""
-        versions, clock, what = self.member.versions, self.member.loop.time, repr(name)
-        needed, began = (NAMED_MACHINES_VERSION, f"the state machine {what}"), clock()
-        try:
-            async with asyncio.timeout(seconds_of(request)):
-                await versions.require(*needed)
-        except TimeoutError:
-            refusal = versions.refusal(*needed) if self._node.reads.can_ask() else None
-            raise refusal or self._node.cluster.no_leader_error() from None
+        clock, what = self.member.loop.time, f"the state machine {name!r}"
+        began = clock()
+        await self.member.versions.require(NAMED_MACHINES_VERSION, what, seconds_of(request))
         if request.deadline_ms:
             request.deadline_ms = max(1, request.deadline_ms - int((clock() - began) * 1000))
 
@@ -305,7 +304,8 @@ class Service(Relaying):
         if refused is not None:
             self._node.counters.proposals_refused += 1
             again, seconds = partial(self._check_again, request), seconds_of(request)
-            return self.member.versions.confirm(refused, again, caller, request.id, seconds)
+            size = len(data) + len(propose.prerequisite)
+            return self.member.versions.confirm(refused, again, caller, request.id, seconds, size)
         if client is not caller:
             response = Response(id=request.id)
             response.propose.outcome = _SUBMITTED  # type: ignore[assignment]
@@ -316,7 +316,7 @@ class Service(Relaying):
         propose = request.propose
         if propose.prerequisite and (unmet := self._check_prerequisite(request, is_current=True)):
             return unmet
-        return self.member.versions.check(request.state_machine, propose.data)
+        return self.member.versions.check(request.state_machine, propose.data, is_current=True)
 
     def _check_prerequisite(
         self, request: Request, *, is_current: bool = False
@@ -326,7 +326,9 @@ class Service(Relaying):
             return None
         if member.applier.sessions.lookup(propose.key.encode()) is not None:
             return None  # A repetition stores nothing, and must get the first result.
-        return member.versions.check(request.state_machine, propose.prerequisite, is_current)
+        return member.versions.check(
+            request.state_machine, propose.prerequisite, is_current=is_current
+        )
 
     def _repeated(self, request: Request) -> Applied | None:
         """Return the first result of a proposal that was applied with its idempotency key.

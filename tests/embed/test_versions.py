@@ -6,13 +6,15 @@ import random
 import runpy
 import threading
 import uuid
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 
 import pytest
 
 import raftd
+from raftd.consensus.reads import Reads
 from raftd.consensus.sync import Lag, Sync
 from raftd.duties.versions import Versions
+from raftd.objects.client import _ClientLink
 from raftd.objects.format.calls import ObjectCall
 from raftd.state_machine.applier import ApplyError
 from raftwire import Client, admin
@@ -175,6 +177,82 @@ def test_a_client_leaves_a_member_that_has_missed_a_new_collection(start):
     with Client(cluster.socket(3), cluster.socket(1)) as client:
         client.call(admin.propose(command, "once"))
     assert "tea" in cluster[1].top
+
+
+def test_a_leader_catches_up_before_it_refuses_a_forwarded_call(start, monkeypatch):
+    cluster = start(size=3, objects={"shelves": Shelves})
+    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    cluster.sync()
+    leader = cluster.object(1, "shelves")._raftd.state.link.access.running().consensus
+    checked, lacking = threading.Event(), Versions._lacking
+
+    def note(versions, *arguments):
+        if found := lacking(versions, *arguments):
+            checked.set()
+        return found
+
+    monkeypatch.setattr(Versions, "_lacking", note)
+    # The followers commit and apply the entry while the leader waits for its disk.
+    monkeypatch.setattr("raftd.consensus.loop.INLINE_SECONDS_MAX", 0)
+    monkeypatch.setattr(leader._flusher, "_sync", lambda: checked.wait(30))
+    cluster.object(2, "shelves").build()
+    cluster.object(2, "shelves").top.add.options(idempotency_key="alone")("tea")
+    assert checked.is_set()
+
+
+def test_a_version_is_lowered_if_only_the_leader_refuses_it(start, monkeypatch):
+    cluster = start(size=2, objects={"shop": Shop})
+    cluster.restart(2, objects={"shop": Shop2})
+    cluster.sync()
+    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    follower = cluster.object(2, "shop")._raftd.state.link.access.running().versions
+    monkeypatch.setattr(follower, "_lacking", lambda *_: {})  # It hears of an upgrade first.
+    assert cluster.object(2, "shop").price() == 10
+
+
+def test_refusals_that_wait_for_a_read_are_limited_in_bytes(start, monkeypatch):
+    cluster = start(Shop, 1, max_entry_bytes=2**20, max_pending_bytes=2**20)
+    command = ObjectCall(Shop2.pay._raftd_spec, "", [1, "x" * 600_000], {}).command()
+    with Client(cluster.socket(1), retries=False) as client, ThreadPoolExecutor() as pool:
+        for _ in range(2):  # An answer frees its bytes.
+            with monkeypatch.context() as patch:
+                patch.setattr(Reads, "turn", lambda _: None)
+                patch.setattr(Reads, "expire", lambda *_: None)
+                calls = as_completed(pool.submit(client.propose, command) for _ in range(2))
+                assert next(calls).exception().details.get("limit") == "max_pending_bytes"
+            cluster.sync()
+            refused(next(calls).result)
+
+
+@pytest.mark.parametrize(("before", "after"), [(Shop, Shop), (Shop, Shop2), (Shop2, Shop)])
+def test_a_call_with_an_unknown_outcome_finds_its_version(start, monkeypatch, before, after):
+    cluster, send, lost = start(before, 1), _ClientLink.send, []
+
+    def lose_answers(link, retries, command):
+        try:
+            yield from send(link, retries, command)
+        except raftd.AdminError as error:
+            if lost:
+                raise
+            lost.append(error)
+            raise raftd.AdminError("TIMEOUT_UNKNOWN", "the refusal was lost") from None
+        raise raftd.AdminError("TIMEOUT_UNKNOWN", "the result was lost", retryable=False)
+
+    with raftd.ObjectClient(cluster.socket(1)) as client:
+        shop = client.connect(Shop2())
+        with monkeypatch.context() as patch:
+            patch.setattr(_ClientLink, "send", lose_answers)
+            with pytest.raises(raftd.AdminError, match="result was lost") as caught:
+                shop.price()
+        key = caught.value.details["idempotency_key"]
+        repeat = shop.price.options(idempotency_key=key)
+        cluster.restart(1, after)
+        if before is Shop2:
+            with pytest.raises(raftd.AdminError, match="lacks") as caught:
+                repeat()
+            assert caught.value.outcome == "unknown"
+            cluster.restart(1, Shop2)
+        assert repeat() == (10 if before is Shop else 12)
 
 
 def test_a_lagging_member_refuses_only_by_the_announcements_of_the_others(start, monkeypatch):

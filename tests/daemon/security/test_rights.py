@@ -556,3 +556,28 @@ def test_expiry_warnings_are_relative_to_the_certificate_lifetime():
         assert on(one[1], "--timeout=30s", "wait", "healthy").code == 0
         findings = on(one[1], "doctor", "--json").data["findings"]
         assert {each["state"] for each in findings if each["check"] == "tls"} == {"ok"}
+
+
+def test_a_suspended_member_does_not_refuse_by_a_cluster_version_that_has_risen():
+    with Secured(3, "--election-timeout", "10s") as own:
+        own.issue("a-writer", *CLIENTS["a-writer"])
+        own[2].start("--max-cluster-version", "1")
+        own.start()
+        run_ctl("-s", str(own[1].socket), "transfer-leader", "1")
+        own.catch_up()
+        with own.frames("a-writer", 3) as confined, own.frames("admin", 3) as free:
+            request = propose(kv.put("a/1", "x"))
+            for frames in (confined, free):
+                error = frames.ask(request).error
+                assert (error.code, error.retryable) == ("UNSUPPORTED", False)
+            own[3].signal(signal.SIGSTOP)
+            for frames in (confined, free):
+                frames.send(request)
+            own[2].kill()
+            own[2].start()
+            with own.client(1, timeout=30) as client:
+                wait_for("the raise", lambda: "version raised" in own[1].log_path.read_text())
+                client.kv.put("a/1", "y")
+            own[3].signal(signal.SIGCONT)
+            errors = [frames.receive().error for frames in (confined, free)]
+            assert [error.message for error in errors if error.code and not error.retryable] == []
