@@ -324,6 +324,9 @@ class Service(Relaying):
         member, propose = self.member, request.propose
         if member.versions.current < PREREQUISITES_VERSION:
             return None
+        machine = member.applier.named(request.state_machine).machine
+        if getattr(machine, "_raftd_is_met", lambda _: False)(propose.prerequisite):
+            return None  # The usual case, for a fraction of the cost of the check.
         if member.applier.sessions.lookup(propose.key.encode()) is not None:
             return None  # A repetition stores nothing, and must get the first result.
         return member.versions.check(

@@ -94,6 +94,16 @@ def test_a_repetition_with_a_new_field_gets_its_result_from_a_member_that_missed
     assert not cluster[3]._raftd.state.link.access.running().versions.lacking_code()
 
 
+def test_only_a_prerequisite_of_recorded_fields_goes_unchecked(start):
+    declare("name")
+    member = start(raftd.ReplicatedSet)[1]._raftd.state.link.access.running()
+    is_met, usual = member.applier.default.machine._raftd_is_met, batch_needing([("Job", "name")])
+    assert is_met(usual)
+    others = [usual.replace(part, b"x") for part in (b"Job", b"name", b"fields", b"batch")]
+    malformed = [b"\xff", b"1", b"[]", b"[" * 10**5, batch_needing([([], [])]), batch_needing([()])]
+    assert not any(map(is_met, others + malformed))
+
+
 def test_a_member_without_a_leader_does_not_promise_a_schema(start):
     declare("name")
     cluster = start(raftd.ReplicatedSet, 2)

@@ -16,7 +16,7 @@ from raftd.objects.apply.admission import classes_within_keys
 from raftd.objects.apply.trials import try_values
 from raftd.objects.calling.local import capture
 from raftd.objects.format import classes, schemas
-from raftd.objects.format.batch import BATCH, BATCH_FEATURE, fields_needed, groups_in
+from raftd.objects.format.batch import BATCH, BATCH_FEATURE, batch_needing, fields_needed, groups_in
 from raftd.objects.format.calls import (
     COMMAND_DEPTH_MAX,
     INITIALIZE,
@@ -253,6 +253,17 @@ class Abilities:
             for name, field in fields_needed(batch)
             if name not in recorded or field not in recorded[name].parts
         }
+
+    def is_met(self, prerequisite: bytes) -> bool:
+        """Return whether a command only names recorded fields, which no member needs to have."""
+        if is_deeper(prerequisite, COMMAND_DEPTH_MAX):
+            return False
+        try:
+            fields, recorded = json.loads(prerequisite.decode())[2]["fields"], self._state.schemas
+            is_recorded = all(field in recorded[name].parts for name, field in fields)
+            return is_recorded and batch_needing(fields) == prerequisite
+        except (ValueError, TypeError, LookupError, RecursionError):
+            return False
 
     def blocks_caller(self, data: bytes) -> bool:
         """Return whether it is a fault of a member's code, and felt, if a command is refused.

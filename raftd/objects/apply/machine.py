@@ -211,6 +211,9 @@ class ObjectMachine(StateMachine):
     def _raftd_unreadable(self, command: bytes) -> str:
         return self._abilities.unreadable(command)
 
+    def _raftd_is_met(self, prerequisite: bytes) -> bool:
+        return self._abilities.is_met(prerequisite)
+
     def _raftd_blocks_caller(self, command: bytes) -> bool:
         return self._abilities.blocks_caller(command)
 
