@@ -61,6 +61,8 @@ class Versions:
         self._wall_ms = wall_ms
         self._applier = applier
         self._announced: dict[int, MemberVersion] = {}
+        # By node: the features that the log had recorded for it when its announcement arrived.
+        self._recorded_then: dict[int, Features | None] = {}
         self._features = self._own_features()
         self._support = Support()
         self._announces: object = None  # The parts of it that can change.
@@ -149,12 +151,14 @@ class Versions:
         """Record the version of a connected node."""
         if self._announced.get(peer_id) != version:
             self._announced[peer_id] = version
+            self._recorded_then[peer_id] = self._applier.catalog.features.get(peer_id)
             self.reconsider()
             self._node.wake()
 
     def lost(self, peer_id: int) -> None:
         """Forget a node's announcement, since it may reconnect with different code."""
         self._announced.pop(peer_id, None)
+        self._recorded_then.pop(peer_id, None)
         self._reported.pop(peer_id, None)
 
     def waits(self, node_id: int, support: Support) -> None:
@@ -357,6 +361,8 @@ class Versions:
             return _try_again(f"the cluster is about to record {unrecorded}")
         if not lacking:
             return self.refusal(version, "this command")
+        if all(map(self._may_have_restarted, lacking)):
+            return _try_again(f"the code of node {min(lacking)} is changing")
         lacking = {k: encodable(str(what)) for k, what in lacking.items()}
         if is_current and getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command):
             now = self._node.loop.time()
@@ -367,6 +373,18 @@ class Versions:
             hint="run the new code on every member first",
             details={"reason": "lacks", "members": ",".join(map(str, lacking))},
         )
+
+    def _may_have_restarted(self, node_id: int) -> bool:
+        """Return whether the log has recorded other features since a member's announcement.
+
+        The connection of its former process can outlast that entry. But the entry may also be an
+        old one that this node has applied late, so neither can be trusted.
+        """
+        if self._node.is_leader or node_id not in self._recorded_then:
+            return False  # A leader makes the records follow the announcements that it has.
+        announced, recorded = self.of(node_id).features, self._applier.catalog.features.get(node_id)
+        is_news = recorded not in (None, announced, self._recorded_then[node_id])
+        return announced is not None and is_news
 
     def _outdated_error(self) -> AdminError | None:
         """Return why this node may have missed a raise of the cluster version.

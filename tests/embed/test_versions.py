@@ -162,6 +162,26 @@ def test_a_member_that_takes_itself_for_current_does_not_lower_a_version(
         assert price.result() == 12
 
 
+def test_the_connection_of_a_former_process_does_not_lower_a_version(start, monkeypatch):
+    cluster = start(Shop, 3)
+    for id in (3, 1):
+        cluster.restart(id, Shop2)
+    cluster.sync()
+    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    versions = cluster[3]._raftd.state.link.access.running().versions
+    cluster.wait_for(lambda: versions.of(2).features)
+    for method in ("lost", "connected"):
+        monkeypatch.setattr(versions, method, lambda *_: None)
+    cluster.restart(2, Shop2)
+    cluster.wait_for(lambda: cluster[1].price() == 12)
+    with pytest.raises(raftd.AdminError) as caught:
+        cluster[3].price.options(timeout=0.5)()
+    assert caught.value.retryable
+    monkeypatch.undo()
+    cluster.stop(2)
+    assert cluster[3].price() == 12
+
+
 class Shelves(raftd.Replicated):
     @raftd.replicated
     def build(self):
