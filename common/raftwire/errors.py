@@ -254,7 +254,10 @@ class Code(StrEnum):
 
     # Leadership.
     NOT_LEADER = _refused(
-        "NOT_LEADER", _LEADERLESS, 50, "send it to the leader, or allow forwarding"
+        "NOT_LEADER",
+        _LEADERLESS,
+        50,
+        "send it to the leader; if you have turned forwarding off, allow it",
     )
     NO_LEADER = _refused(
         "NO_LEADER",

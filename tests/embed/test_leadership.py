@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 import raftd
+from raftd.embed.leadership import _hand_over
 
 
 def in_thread(function, *args):
@@ -76,6 +77,28 @@ def test_a_job_that_fails_moves_to_a_member_where_it_works(start, caplog):
 
     assert sorted(map(bool, asyncio.run(main()))) == [False, True, True]
     assert "a job has failed" in caplog.text
+
+
+def test_a_failed_job_is_not_offered_to_a_frozen_member(start, monkeypatch):
+    cluster, targets, thaw = start("log", 3), [], threading.Event()
+    cluster.sync()
+    leader = cluster.node(cluster.node(1).leader)
+    frozen = leader.id % 3 + 1
+    member = leader._node._access.running()
+    consensus, transfer = member.consensus, member.consensus.transfer_leader
+    monkeypatch.setattr(consensus, "transfer_leader", lambda k: (targets.append(k), transfer(k)))
+
+    monkeypatch.setattr(consensus.cluster, "reachable", lambda _: True)  # As for some seconds.
+    progress = consensus.raft.prs.get(frozen)
+    cluster.wait_for(lambda: progress.matched)
+    cluster.node(frozen)._node._access.running().loop.call_soon_threadsafe(thaw.wait, 60)
+    try:
+        cluster.wait_for(lambda: not progress.active_ticks)
+        handover = _hand_over(member, consensus.leading_term)
+        asyncio.run_coroutine_threadsafe(handover, member.loop).result(60)
+    finally:
+        thaw.set()
+    assert targets[0] == frozen % 3 + 1
 
 
 def test_a_job_resigns_from_inside_its_block(tmp_path):
