@@ -83,7 +83,7 @@ class LeaderPart(State[StorageT]):
         progress = self.prs.progress.get(m.from_)
         if progress is None:
             return
-        progress.mark_active(self.config.election_tick)
+        progress.recent_active = True
         progress.update_committed(m.commit)
         if m.reject:
             self._handle_rejection(m, progress)
@@ -145,7 +145,7 @@ class LeaderPart(State[StorageT]):
         progress = self.prs.progress.get(m.from_)
         if progress is None:
             return
-        progress.mark_active(self.config.election_tick)
+        progress.recent_active = True
         progress.update_committed(m.commit)
         progress.resume()
         # A follower that waits for a snapshot would have repeated its request.

@@ -199,7 +199,7 @@ class MembershipPart(LeaderPart[StorageT]):
                 node_id,
             )
             for node_id in voters
-            if node_id != self.id and progress[node_id].active_ticks
+            if node_id != self.id and progress[node_id].is_active
         ]
         return min(candidates)[-1] if candidates else INVALID_ID
 

@@ -401,7 +401,7 @@ class ClusterView:
         half = prs.configuration if old else prs.next_configuration or prs.configuration
         voters = half.voters - self.outvoted().keys()
         candidates = [
-            (not progress.active_ticks, -progress.matched, peer_id)
+            (not progress.is_active, -progress.matched, peer_id)
             for peer_id, progress in prs.iter()
             if peer_id != self.id
             and peer_id in voters

@@ -211,7 +211,7 @@ class RaftLoop(NodeContext):
     def peer_active(self, peer_id: int) -> None:
         """A peer counts for the leader's check of the quorum; this confirms no read or lease."""
         if self.is_leader and (progress := self.raft.prs.get(peer_id)) is not None:
-            progress.mark_active(self.raft.config.election_tick)
+            progress.recent_active = True
 
     def limit_in_flight(self, peer_id: int, size: int | None) -> None:
         """Have about ``size`` bytes in flight to a peer, but a message at least; None: as usual."""

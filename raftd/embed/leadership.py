@@ -172,8 +172,9 @@ class Leadership:
 async def _hand_over(member: Member, term: int) -> None:
     """Transfer leadership; if no member takes it, step down."""
     consensus = member.consensus
-    # Not those that have yet to answer a leader that was just elected.
-    silent = {k for k, each in consensus.raft.prs.iter() if each.matched and not each.active_ticks}
+    # Not by `is_active`: a distant member has yet to answer a leader that was just elected.
+    timeout = consensus.raft.config.election_tick
+    silent = {k for k, each in consensus.raft.prs.iter() if each.silent_ticks > timeout}
     # In cyclic order of ids; otherwise two members whose jobs have failed could choose each other.
     for target in sorted(member.peer_ids(), key=lambda k: (k in silent, k < consensus.id, k)):
         if consensus.leading_term == term and consensus.cluster.best_successor({target}):

@@ -79,7 +79,8 @@ def test_a_job_that_fails_moves_to_a_member_where_it_works(start, caplog):
     assert "a job has failed" in caplog.text
 
 
-def test_a_failed_job_is_not_offered_to_a_frozen_member(start, monkeypatch):
+@pytest.mark.parametrize("has_answered", [True, False])
+def test_a_failed_job_is_not_offered_to_a_frozen_member(start, monkeypatch, has_answered):
     cluster, targets, thaw = start("log", 3), [], threading.Event()
     cluster.sync()
     leader = cluster.node(cluster.node(1).leader)
@@ -93,7 +94,9 @@ def test_a_failed_job_is_not_offered_to_a_frozen_member(start, monkeypatch):
     cluster.wait_for(lambda: progress.matched)
     cluster.node(frozen)._node._access.running().loop.call_soon_threadsafe(thaw.wait, 60)
     try:
-        cluster.wait_for(lambda: not progress.active_ticks)
+        cluster.wait_for(lambda: not progress.is_active)
+        if not has_answered:  # As if it froze before the election.
+            progress.matched = 0
         handover = _hand_over(member, consensus.leading_term)
         asyncio.run_coroutine_threadsafe(handover, member.loop).result(60)
     finally:

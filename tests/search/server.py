@@ -393,9 +393,6 @@ class Server:
         elif kind == "end transfer":
             raw.raft.abort_leader_transfer()
         elif kind == "check quorum":
-            for progress in raw.raft.prs.progress.values():
-                if not progress.recent_active:  # The last check was an election timeout ago.
-                    progress.active_ticks = 0
             raw.raft.step(Message(msg_type=MsgCheckQuorum))
         elif kind == "hear no leader":
             raw.raft.election_elapsed = raw.raft.config.election_tick

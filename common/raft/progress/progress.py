@@ -58,9 +58,9 @@ class Progress:
         pending_snapshot: In `Snapshot`: the index of the snapshot in flight.
         pending_request_snapshot: The least index of a snapshot that the follower asked for; 0:
             it asked for none.
-        recent_active: Whether it has sent a message since the last check of the quorum.
-        active_ticks: The ticks until it has been silent for an election timeout; 0: it has, or
-            it has not answered this leader yet. A check of the quorum does not change it.
+        is_active: Whether it has answered this leader within an election timeout, as a successor
+            must have.
+        silent_ticks: The ticks since its last answer; without one, since the election.
         ins: The append messages in flight to it; empty unless the state is `Replicate`.
         commit_group_id: Its commit group; 0: none.
         committed_index: The highest commit index that it has reported.
@@ -92,8 +92,9 @@ class Progress:
         self.matched = 0
         self.next_idx = next_idx
         self.pending_request_snapshot = 0
-        self.recent_active = False
-        self.active_ticks = 0
+        self._recent_active = False
+        self.is_active = False
+        self.silent_ticks = 0
         self.committed_index = 0
         self.sent_commit = 0
         self.catch_up: CatchUp | None = None
@@ -105,10 +106,19 @@ class Progress:
         self.pending_snapshot = 0
         self.ins.reset()
 
-    def mark_active(self, election_tick: int) -> None:
-        """Record a sign of life, for the check of the quorum and the choice of a successor."""
-        self.recent_active = True
-        self.active_ticks = election_tick + 1  # The first tick may follow at once.
+    @property
+    def recent_active(self) -> bool:
+        """Whether it has sent a message since the last check of the quorum.
+
+        Setting it also sets `is_active`; True counts as an answer.
+        """
+        return self._recent_active
+
+    @recent_active.setter
+    def recent_active(self, active: bool) -> None:
+        self._recent_active = self.is_active = active
+        if active:
+            self.silent_ticks = 0
 
     def become_probe(self) -> None:
         """Send one message at a time, after `matched` or after a snapshot that has not failed."""

@@ -360,5 +360,8 @@ class ProgressSet:
         active = {node_id for node_id, p in self.progress.items() if p.recent_active}
         active.add(perspective_of)
         for node_id, progress in self.progress.items():
+            # A member that has answered in this period can still become the successor.
+            stays_active = progress.is_active and node_id in active
             progress.recent_active = node_id == perspective_of
+            progress.is_active = stays_active
         return all_have_quorum(self.quorum_rule, active)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raft import (
+    Progress,
     StateRole,
 )
 from raft.eraftpb import (
@@ -50,7 +51,7 @@ def test_an_inactive_voter_is_not_chosen_as_successor() -> None:
     leader.receive(MsgAppendResponse, 2, index=3)
     progress = leader.raft.prs.progress
     assert progress[2].matched > progress[3].matched
-    progress[2].active_ticks = 0
+    progress[2].recent_active = False
     assert leader.raft._best_voter([2, 3], may_lag=True) == 3
 
 
@@ -154,3 +155,31 @@ def test_a_leader_that_is_removed_during_a_transfer_tells_only_one_voter_to_camp
     leader.acknowledge_all(*has_log)
     leader.node.transfer_leader(3)
     assert {m.to for m in of_type(leader.pump() + leader.apply_now(), MsgTimeoutNow)} == told
+
+
+@pytest.mark.parametrize("check_quorum", [True, False])
+@pytest.mark.parametrize(
+    ("action", "chosen"),
+    [("sets", 3), ("set once", 2), ("clears", 2), ("builds", 3), ("checks", 2)],
+)
+def test_a_program_that_tracks_activity_itself_decides_the_successor(
+    check_quorum: bool, action: str, chosen: int
+) -> None:
+    leader = a_leader(voters=[1, 2, 3, 4], check_quorum=check_quorum)
+    leader.propose_members(([2, 3, 4], []), auto_finalize=False, successor=3)
+    leader.acknowledge_all(2, 3, 4)
+    progress = leader.raft.prs.progress
+    if action == "builds":
+        progress[3] = Progress(progress[3].next_idx, 256)
+    progress[3].recent_active = action != "clears"
+    if action == "checks":
+        for _ in range(2):
+            assert leader.raft.prs.quorum_recently_active(1)
+            leader.acknowledge_all(2, 4)
+    elif action in ("sets", "set once"):
+        for _ in range(2 * leader.raft.config.election_tick):
+            for node_id in (2, 3, 4) if action == "sets" else (2, 4):
+                progress[node_id].recent_active = True
+            leader.tick(1)
+    leader.node.propose_finalize()
+    assert leader.raft.lead_transferee == chosen
