@@ -400,8 +400,9 @@ class ClusterView:
         prs = self._raft.prs
         half = prs.configuration if old else prs.next_configuration or prs.configuration
         voters = half.voters - self.outvoted().keys()
+        told = self._raft.lead_transferee  # A second candidate would split the votes.
         candidates = [
-            (not progress.is_active, -progress.matched, peer_id)
+            (not progress.is_active, -progress.matched, peer_id != told, peer_id)
             for peer_id, progress in prs.iter()
             if peer_id != self.id
             and peer_id in voters

@@ -175,8 +175,10 @@ async def _hand_over(member: Member, term: int) -> None:
     # Not by `is_active`: a distant member has yet to answer a leader that was just elected.
     timeout = consensus.raft.config.election_tick
     silent = {k for k, each in consensus.raft.prs.iter() if each.silent_ticks > timeout}
+    told = consensus.raft.lead_transferee  # A second candidate would split the votes.
     # In cyclic order of ids; otherwise two members whose jobs have failed could choose each other.
-    for target in sorted(member.peer_ids(), key=lambda k: (k in silent, k < consensus.id, k)):
+    order = sorted(member.peer_ids(), key=lambda k: (k in silent, k != told, k < consensus.id, k))
+    for target in order:
         if consensus.leading_term == term and consensus.cluster.best_successor({target}):
             with suppress(Error):
                 consensus.transfer_leader(target)

@@ -9,6 +9,7 @@ import pytest
 
 import raftd
 from raftd.embed.leadership import _hand_over
+from tests.harness.processes import until
 
 
 def in_thread(function, *args):
@@ -102,6 +103,23 @@ def test_a_failed_job_is_not_offered_to_a_frozen_member(start, monkeypatch, has_
     finally:
         thaw.set()
     assert targets[0] == frozen % 3 + 1
+
+
+def test_a_failed_job_starts_no_second_candidate_during_a_transfer(start, monkeypatch):
+    cluster, targets = start("log", 3), []
+    cluster.sync()
+    member = cluster.node(cluster.node(1).leader)._node._access.running()
+    consensus, transfer = member.consensus, member.consensus.transfer_leader
+    monkeypatch.setattr(consensus, "transfer_leader", lambda k: (targets.append(k), transfer(k)))
+    last_in_turn = (consensus.id + 1) % 3 + 1
+
+    async def hand_over():
+        await until(lambda: consensus.raft.prs.get(last_in_turn).is_active)
+        transfer(last_in_turn)
+        await _hand_over(member, consensus.leading_term)
+
+    asyncio.run_coroutine_threadsafe(hand_over(), member.loop).result(60)
+    assert targets[0] == last_in_turn
 
 
 def test_a_job_resigns_from_inside_its_block(tmp_path):

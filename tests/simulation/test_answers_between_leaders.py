@@ -241,3 +241,14 @@ def test_a_leader_steps_down_for_an_active_voter_while_a_silent_one_is_still_con
     assert progress[2].matched == progress[3].matched
     assert run.request(1, 5.0, transfer_leader={}).error is None
     assert run.world.leader().id == 3
+
+
+def test_a_leader_that_steps_down_during_a_transfer_starts_no_second_candidate(cluster):
+    run = cluster(delay_ms=10.0)
+    raft = run.world.nodes[1].raft
+    members = raft.prs.progress.values()
+    assert run.wait(1000.0, lambda: {k.matched for k in members} == {raft.raft_log.last_index()})
+    answers = [ask(run.world, 1, 5.0, transfer_leader={"id": target}) for target in (3, 0)]
+    assert run.wait(5000.0, lambda: all(answer.has_come() for answer in answers))
+    assert [answer.error for answer in answers] == [None, None]
+    assert run.world.leader().id == 3
