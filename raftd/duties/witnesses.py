@@ -437,7 +437,7 @@ class Witnesses:
             return
         facts = node.cluster.facts()
         able = disputes.keys() - {*facts.lagging, *facts.refusals}
-        if target := node.cluster.best_successor(able):
+        if not node.raft.lead_transferee and (target := node.cluster.best_successor(able)):
             self._handover = _Handover(disputes, term, now)
             node.log.warning("handing leadership over", to=target, reason="the data differs")
             node.loop.call_soon(partial(node.hand_over, target))  # The core is calling.

@@ -252,3 +252,21 @@ def test_a_leader_that_steps_down_during_a_transfer_starts_no_second_candidate(c
     assert run.wait(5000.0, lambda: all(answer.has_come() for answer in answers))
     assert [answer.error for answer in answers] == [None, None]
     assert run.world.leader().id == 3
+
+
+def test_a_leader_in_a_dispute_starts_no_second_candidate(cluster, monkeypatch):
+    run = cluster(delay_ms=10.0)
+    engine, targets = run.world.nodes[1].engine, []
+    witnesses = engine.owner.witnesses
+    monkeypatch.setattr(engine, "hand_over", targets.append)
+    assert run.wait(5000.0, lambda: not engine.cluster.facts().lagging)
+
+    def hand_over_twice(_):
+        engine.transfer_leader(3)
+        with monkeypatch.context() as patch:
+            patch.setitem(witnesses.standing.disputes, 2, 1)
+            witnesses._let_opponent_lead()
+
+    run.world.perform(1, hand_over_twice)
+    assert run.wait(1000.0, run.world.nodes[3].raft.is_leader)
+    assert not targets
