@@ -152,16 +152,27 @@ class Member(Wiring):
         node = self.consensus
         deadline = self.loop.time() + seconds
         node.closing = True
-        if self.config.transfer_on_stop and node.is_leader:
-            target = node.cluster.best_successor()
-            if target:
-                self._log.info("handing leadership over", to=target)
-                node.transfer_leader(target)
-                patience = self.loop.time() + 2 * self.config.election_timeout
-                await node.until(lambda: not node.is_leader, min(deadline, patience))
+        if self.config.transfer_on_stop:
+            await self._hand_over(deadline)
         await node.until(
             lambda: len(node.proposals) == 0, min(deadline, self.loop.time() + _DRAIN_SECONDS_MAX)
         )
+
+    async def _hand_over(self, deadline: float) -> None:
+        """Offer the leadership twice, because the first choice may have just stopped or frozen."""
+        node, target = self.consensus, 0
+        for _ in range(2):
+            others = set(node.raft.prs.ids()) - {target}
+            target = node.cluster.best_successor(others) or target
+            if not (target and node.is_leader):
+                return
+            if target in others:
+                self._log.info("handing leadership over", to=target)
+                node.hand_over(target)
+            patience = self.loop.time() + self.config.election_timeout
+            await node.until(lambda: not node.is_leader, min(deadline, patience))
+            if deadline <= patience:
+                return
 
     def ticked(self) -> None:
         """Also save the state once it has rested, because only the next entry would do that."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -72,6 +73,18 @@ def test_sigterm_hands_leadership_over_and_loses_nothing(cluster: Cluster) -> No
         assert not node.socket.exists()
     cluster.start()
     assert b"before the stop" in {entry.data for entry in cluster.check_equal()}
+
+
+def test_sigterm_tries_a_second_successor_if_the_first_has_just_frozen() -> None:
+    with Cluster(3) as cluster:
+        cluster.start()
+        cluster.check_equal()
+        leader = cluster.leader()
+        first, second = sorted(cluster.nodes.keys() - {leader})
+        cluster[first].signal(signal.SIGSTOP)
+        assert cluster[leader].terminate() == 0
+        lines = cluster[leader].last_lines(50).splitlines()
+        assert f'"to": {second},' in [line for line in lines if "handing leadership" in line][-1]
 
 
 def test_an_error_without_a_quorum_names_the_missing_nodes(cluster: Cluster) -> None:
