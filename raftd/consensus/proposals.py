@@ -104,6 +104,10 @@ class Proposals(AdmittedRequests):
         # A held proposal may have a condition, so each must be checked, at most until then.
         self._has_conditions = False
         self._conditions_until = 0.0
+        # Whether a follower's own check of the default machine's commands is not enough.
+        self.may_misjudge: Callable[[int], bool] = lambda peer_id: False
+        # A leader's UNSUPPORTED has no details, which a caller needs to try an earlier version.
+        self.refusal_details: Callable[[str, bytes], dict[str, str]] = lambda machine, data: {}
         self.guard("", (), (), lambda machine, data: None, lambda refusal, *_: refusal)
 
     def __len__(self) -> int:
@@ -287,9 +291,9 @@ class Proposals(AdmittedRequests):
                 hint=refused.hint,
                 outcome=Outcome.NOT_APPLIED,
                 retry_after_ms=refused.retry_after_ms,
-                # The frame has no details, and a caller needs this one to try an earlier version.
-                details={"reason": "lacks"} if refused.code == Code.UNSUPPORTED else {},
             )
+            if refused.code == Code.UNSUPPORTED:
+                error.details |= self.refusal_details(machine_name(proposal.context), proposal.data)
             self._fail((proposal,), error)
         if again:
             # Wait a moment for the next leader instead of asking the same one again and again.
@@ -402,6 +406,7 @@ class Proposals(AdmittedRequests):
     def _take_forward(self, peer_id: int, entries: list[Entry]) -> None:
         """Append the proposals of one frame; refuse those that this node may not append."""
         meant = entries[0].term
+        checked = (NAMED, PROPOSAL) if self.may_misjudge(peer_id) else (NAMED,)
         good: list[tuple[bytes, bytes]] = []
         for entry in entries:
             context, data = entry.context, entry.data
@@ -411,7 +416,7 @@ class Proposals(AdmittedRequests):
                 limit = self._config.max_entry_bytes
                 words = f"the proposal has {len(data)} bytes; the limit of the leader is {limit}"
                 self._refuse_forward(peer_id, meant, [context], Code.TOO_LARGE, words)
-            elif context[0] != NAMED or self._can_apply(peer_id, meant, context, data):
+            elif context[0] not in checked or self._can_apply(peer_id, meant, context, data):
                 good.append((context, data))
         if not good:
             return
@@ -429,7 +434,7 @@ class Proposals(AdmittedRequests):
             self._append_forwarded(peer_id, good)
 
     def _can_apply(self, peer_id: int, term: int, context: bytes, data: bytes) -> bool:
-        """As leader, refuse a command for a named machine unless all members can apply it."""
+        """As leader, refuse a forwarded command unless all members can apply it."""
         if term != self._raft.term or not self._raft.is_leader():
             return True  # It is refused for that, and sent to the next leader.
         machine = machine_name(context)

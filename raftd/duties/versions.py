@@ -7,7 +7,7 @@ and proposes what a replicated object wants recorded about them.
 """
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -32,6 +32,9 @@ _REMEMBERED_SECONDS: Final = 60.0
 """How long health names a member whose code has made a node refuse a command."""
 
 _TEXT_MAX: Final = 300
+
+_CHECKED_FORWARDS_VERSION: Final = 4
+"""A member that supports this cluster version lowers a call's version if its leader refuses it."""
 
 _HEADER_BYTES: Final = 20
 """Enough for the id of a member and the lengths around its features."""
@@ -61,8 +64,6 @@ class Versions:
         self._wall_ms = wall_ms
         self._applier = applier
         self._announced: dict[int, MemberVersion] = {}
-        # By node: the features that the log had recorded for it when its announcement arrived.
-        self._recorded_then: dict[int, Features | None] = {}
         self._features = self._own_features()
         self._support = Support()
         self._announces: object = None  # The parts of it that can change.
@@ -72,6 +73,8 @@ class Versions:
         self._reported: dict[int, dict[int, str]] = {}  # The same, as each member has announced it.
         node.cluster.lacking_code = self.lacking_code
         node.cluster.is_code_unchecked = self.is_code_unchecked
+        node.proposals.may_misjudge = self._may_misjudge
+        node.proposals.refusal_details = self._refusal_details
         self._unconfirmed_bytes = 0
         self._in_flight = False
         self._changed = True
@@ -151,14 +154,12 @@ class Versions:
         """Record the version of a connected node."""
         if self._announced.get(peer_id) != version:
             self._announced[peer_id] = version
-            self._recorded_then[peer_id] = self._applier.catalog.features.get(peer_id)
             self.reconsider()
             self._node.wake()
 
     def lost(self, peer_id: int) -> None:
         """Forget a node's announcement, since it may reconnect with different code."""
         self._announced.pop(peer_id, None)
-        self._recorded_then.pop(peer_id, None)
         self._reported.pop(peer_id, None)
 
     def waits(self, node_id: int, support: Support) -> None:
@@ -246,7 +247,7 @@ class Versions:
         node.read(CallbackClient(lambda _: node.wake()), 0, None, seconds)
         is_decided = await node.until(decided, node.loop.time() + seconds)
         if not is_decided and not (is_current() and node.reads.can_ask()):
-            raise node.cluster.no_leader_error()
+            raise node.cluster.expired_error(seconds, node.loop.time())
         if (refused := self.refusal(version, what)) is not None:
             raise refused
 
@@ -361,30 +362,60 @@ class Versions:
             return _try_again(f"the cluster is about to record {unrecorded}")
         if not lacking:
             return self.refusal(version, "this command")
-        if all(map(self._may_have_restarted, lacking)):
-            return _try_again(f"the code of node {min(lacking)} is changing")
+        return self._lacks_error(hosted, command, lacking, is_current)
+
+    def _lacks_error(
+        self, hosted: HostedMachine, command: bytes, lacking: dict[int, str], is_current: bool
+    ) -> AdminError:
+        """Return the refusal of a command that the ``lacking`` members cannot apply."""
+        known, always = self._known_features(), {}
+        with suppress(Exception):  # A hook of the program; the command stays refused.
+            always = self._lacking(hosted, command, known, in_every_version=True)
+            lacking = always or lacking
+            if (recorded := self._other_records(lacking)) and not self._lacking(
+                hosted, command, recorded, in_every_version=bool(always)
+            ):
+                # The connection of a former process can outlast the record of an upgrade, and a
+                # rollback is announced before it is recorded. So neither can be trusted.
+                return _try_again(f"the code of node {min(lacking)} is changing")
         lacking = {k: encodable(str(what)) for k, what in lacking.items()}
-        if is_current and getattr(hosted.machine, "_raftd_blocks_caller", lambda _: True)(command):
+        blocks_caller = getattr(hosted.machine, "_raftd_blocks_caller", None)
+        if is_current and (blocks_caller is None or (always and blocks_caller(command))):
             now = self._node.loop.time()
             self._lacked |= {k: (what[:_TEXT_MAX], known[k], now) for k, what in lacking.items()}
         return AdminError(
             Code.UNSUPPORTED,
             in_lines(*(f"the code of node {k} lacks {what}" for k, what in lacking.items())),
             hint="run the new code on every member first",
-            details={"reason": "lacks", "members": ",".join(map(str, lacking))},
+            details={**_lacks_details(bool(always)), "members": ",".join(map(str, lacking))},
         )
 
-    def _may_have_restarted(self, node_id: int) -> bool:
-        """Return whether the log has recorded other features since a member's announcement.
+    def _other_records(self, ids: Collection[int]) -> dict[int, Features]:
+        """Return the recorded features of these members if all may be newer than the announced."""
+        if self._node.is_leader or self._node.id in ids:
+            return {}  # A leader makes the records follow the announcements that it has.
+        recorded, known = self._applier.catalog.features, self._known_features()
+        differ = all(recorded.get(k) not in (None, known[k]) for k in ids)
+        return {k: recorded[k] for k in ids} if differ else {}
 
-        The connection of its former process can outlast that entry. But the entry may also be an
-        old one that this node has applied late, so neither can be trusted.
+    def _refusal_details(self, name: str, command: bytes) -> dict[str, str]:
+        """Return the details of a leader's refusal, judged by the features that it has recorded."""
+        hosted, recorded = self._applier.named(name), self._applier.catalog.features
+        always = {}
+        with suppress(Exception):  # The command may be malformed.
+            always = self._lacking(hosted, command, recorded, in_every_version=True)
+        return _lacks_details(bool(always))
+
+    def _may_misjudge(self, peer_id: int) -> bool:
+        """Return whether the leader must check a follower's commands for the default machine.
+
+        The follower may have missed a rollback. It does know its own code, which is enough while
+        all members have the same.
         """
-        if self._node.is_leader or node_id not in self._recorded_then:
-            return False  # A leader makes the records follow the announcements that it has.
-        announced, recorded = self.of(node_id).features, self._applier.catalog.features.get(node_id)
-        is_news = recorded not in (None, announced, self._recorded_then[node_id])
-        return announced is not None and is_news
+        name = self._applier.default.name
+        if name not in self._features or self.of(peer_id).supported < _CHECKED_FORWARDS_VERSION:
+            return False
+        return len({each.get(name) for each in self._known_features().values()}) > 1
 
     def _outdated_error(self) -> AdminError | None:
         """Return why this node may have missed a raise of the cluster version.
@@ -398,10 +429,22 @@ class Versions:
         return cluster.not_member_error() if cluster.outside else cluster.no_leader_error()
 
     def _lacking(
-        self, hosted: HostedMachine, command: bytes, known: dict[int, Features]
+        self,
+        hosted: HostedMachine,
+        command: bytes,
+        known: dict[int, Features],
+        *,
+        in_every_version: bool = False,
     ) -> dict[int, str]:
-        """Return the members whose code cannot apply a command, each with what it lacks."""
-        lacks = getattr(hosted.machine, "lacks", lambda command, features: "")
+        """Return the members whose code cannot apply a command, each with what it lacks.
+
+        Args:
+            in_every_version: Only those that cannot apply an object's call in an earlier version.
+        """
+        hook = "_raftd_lacks_in_every_version" if in_every_version else "lacks"
+        if in_every_version and not hasattr(hosted.machine, hook):
+            return {}
+        lacks = getattr(hosted.machine, hook, lambda command, features: "")
         lacks_by_features: dict[frozenset[str] | None, str] = {
             None: f"the state machine {hosted.name!r}"
         }
@@ -506,6 +549,10 @@ class Versions:
         self._in_flight, self._changed = False, True
         if not (isinstance(result, Applied) and result.outcome is ApplyOutcome.APPLIED):
             self._node.loop.call_at(self._node.loop.time() + 1.0, self.consider)
+
+
+def _lacks_details(in_every_version: bool) -> dict[str, str]:
+    return {"reason": "lacks"} | ({"call_versions": "all"} if in_every_version else {})
 
 
 def _try_again(text: str) -> AdminError:

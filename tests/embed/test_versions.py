@@ -14,6 +14,7 @@ import raftd
 from raftd.consensus.reads import Reads
 from raftd.consensus.sync import Lag, Sync
 from raftd.duties.versions import Versions
+from raftd.objects.calling.retries import Retries
 from raftd.objects.client import _ClientLink
 from raftd.objects.format.calls import ObjectCall
 from raftd.state_machine.applier import ApplyError
@@ -170,8 +171,7 @@ def test_the_connection_of_a_former_process_does_not_lower_a_version(start, monk
     run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
     versions = cluster[3]._raftd.state.link.access.running().versions
     cluster.wait_for(lambda: versions.of(2).features)
-    for method in ("lost", "connected"):
-        monkeypatch.setattr(versions, method, lambda *_: None)
+    ignore_connections(monkeypatch, versions)
     cluster.restart(2, Shop2)
     cluster.wait_for(lambda: cluster[1].price() == 12)
     with pytest.raises(raftd.AdminError) as caught:
@@ -180,6 +180,106 @@ def test_the_connection_of_a_former_process_does_not_lower_a_version(start, monk
     monkeypatch.undo()
     cluster.stop(2)
     assert cluster[3].price() == 12
+
+
+def versions_of(shop):
+    return shop._raftd.state.link.access.running().versions
+
+
+def ignore_connections(monkeypatch, versions):
+    for method in ("lost", "connected"):
+        monkeypatch.setattr(versions, method, lambda *_: None)
+
+
+def test_the_connection_of_a_rolled_back_process_does_not_lower_a_version(start, monkeypatch):
+    cluster = start(Shop2, 3)
+    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    cluster.sync()
+    versions = versions_of(cluster[3])
+    with monkeypatch.context() as patch:  # The announcement arrives before its record.
+        patch.setattr(Versions, "_unrecorded", lambda *_: ())
+        cluster.restart(2, Shop)
+        cluster.wait_for(lambda: (found := versions.of(2).features) and "bonus" not in str(found))
+    ignore_connections(monkeypatch, versions)
+    # Its initial values are random; those of most programs are as before the rollback.
+    recorded = versions._applier.catalog.features[2]
+    monkeypatch.setattr(Versions, "_own_features", lambda _: recorded)
+    cluster.restart(2, Shop2)
+    cluster.wait_for(lambda: cluster[1].price() == 12)
+    with pytest.raises(raftd.AdminError) as caught:
+        cluster[3].price.options(timeout=0.5)()
+    assert caught.value.retryable
+
+
+def test_a_follower_that_has_missed_a_rollback_does_not_stop_that_member(start, monkeypatch):
+    cluster = start(Shop2, 3)
+    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    cluster.sync()
+    cluster.wait_for(lambda: versions_of(cluster[3]).of(2).features)
+    ignore_connections(monkeypatch, versions_of(cluster[3]))
+    cluster.restart(2, Shop)
+    cluster.sync()
+    assert cluster[3].price() == 10
+    refused(cluster[3].bonus)
+    assert cluster[2].pay(1) == 1001
+
+
+class Shop3(Shop2, version=3):
+    name = "Shop"
+
+    @raftd.replicated(version=2)
+    def price(self, coupon=None):
+        return super().price()
+
+
+def test_a_refusal_is_final_if_record_and_announcement_differ_in_something_else(start, monkeypatch):
+    cluster = start(Shop, 3)
+    for id in (3, 1):
+        cluster.restart(id, Shop3)
+    cluster.sync()
+    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    cluster.wait_for(lambda: versions_of(cluster[3]).of(2).features)
+    ignore_connections(monkeypatch, versions_of(cluster[3]))
+    cluster.restart(2, Shop2)
+    cluster.wait_for(lambda: cluster[1].price() == 12)
+    refused(cluster[3].price, "coupon")
+
+
+@pytest.mark.parametrize("obstacle", ["argument", "argument at the leader", "cluster version"])
+def test_a_call_keeps_a_version_that_all_members_have(start, monkeypatch, obstacle):
+    if obstacle == "cluster version":
+        cluster = start(size=2, objects={"shop": Shop3}, max_cluster_version=2)
+    else:
+        cluster = start(size=2, objects={"shop": Shop2})
+        cluster.restart(2, objects={"shop": Shop3})
+    cluster.sync()
+    shop, tried, command = cluster.object(2, "shop"), set(), Retries.command
+    if obstacle == "argument at the leader":
+        run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+        monkeypatch.setattr(versions_of(shop), "_known_features", dict)
+
+    def note(retries, cluster_version):
+        tried.add(retries.version)
+        return command(retries, cluster_version)
+
+    monkeypatch.setattr(Retries, "command", note)
+    with pytest.raises(raftd.AdminError) as caught:
+        shop.price(uuid.uuid4())
+    # An attempt in version 1 would run if the upgrade ended just before it.
+    assert (caught.value.code, tried) == ("UNSUPPORTED", {2})
+    if obstacle != "cluster version":
+        cluster.wait_for(lambda: 1 in versions_of(cluster.object(1, "shop")).lacking_code())
+
+
+def test_a_timeout_too_short_to_confirm_a_refusal_does_not_deny_the_leader(start, monkeypatch):
+    cluster = start(Shop, 1, max_cluster_version=1)
+    monkeypatch.setattr(Reads, "turn", lambda _: None)
+    with (
+        Client(cluster.socket(1), retries=False) as client,
+        pytest.raises(raftd.AdminError) as caught,
+    ):
+        client.call(admin.propose(b"", "", timeout=0.001).for_machine("kv"))
+    assert caught.value.code == "TIMEOUT"
 
 
 class Shelves(raftd.Replicated):
@@ -206,8 +306,8 @@ def test_a_leader_catches_up_before_it_refuses_a_forwarded_call(start, monkeypat
     leader = cluster.object(1, "shelves")._raftd.state.link.access.running().consensus
     checked, lacking = threading.Event(), Versions._lacking
 
-    def note(versions, *arguments):
-        if found := lacking(versions, *arguments):
+    def note(versions, *arguments, **options):
+        if found := lacking(versions, *arguments, **options):
             checked.set()
         return found
 
@@ -226,7 +326,7 @@ def test_a_version_is_lowered_if_only_the_leader_refuses_it(start, monkeypatch):
     cluster.sync()
     run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
     follower = cluster.object(2, "shop")._raftd.state.link.access.running().versions
-    monkeypatch.setattr(follower, "_lacking", lambda *_: {})  # It hears of an upgrade first.
+    monkeypatch.setattr(follower, "_known_features", dict)  # It hears of an upgrade first.
     assert cluster.object(2, "shop").price() == 10
 
 

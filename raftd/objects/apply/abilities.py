@@ -125,6 +125,13 @@ class Abilities:
 
     def lacks(self, data: bytes, features: frozenset[str]) -> str:
         """Return what a member with these features lacks for a command; empty if nothing."""
+        return self._lacks(data, features, lowered=False)
+
+    def lacks_in_every_version(self, data: bytes, features: frozenset[str]) -> str:
+        """Return what such a member lacks even if the calls are lowered to version 1."""
+        return self._lacks(data, features, lowered=True)
+
+    def _lacks(self, data: bytes, features: frozenset[str], *, lowered: bool) -> str:
         try:
             _, command, calls = self._parse(data)
         except RecursionError:
@@ -140,6 +147,8 @@ class Abilities:
             return unreadable or recording.lacks(command, features)
         if command.name == BATCH and BATCH_FEATURE not in features:
             return "batches of calls"
+        if lowered:
+            calls = [call._replace(version=1) for call in calls]
         for call in calls:
             if not self._has_method(call, announced) and not self._is_for_replaced(call):
                 return f"{type(self._state.objects['']).__name__}.{describe_need(call)}"
@@ -268,14 +277,12 @@ class Abilities:
     def blocks_caller(self, data: bytes) -> bool:
         """Return whether it is a fault of a member's code, and felt, if a command is refused.
 
-        The node's own commands wait for an upgrade, and a call is repeated in an earlier version.
+        The node's own commands wait for an upgrade.
         """
         try:
-            _, command, calls = self._parse(data)
+            return self._parse(data).command.name not in (INITIALIZE, recording.RECORD)
         except (RecursionError, Unreadable):
             return False
-        is_own = command.name in (INITIALIZE, recording.RECORD)
-        return not is_own and all(call.version == 1 for call in calls)
 
     def shortfall(self, members: list[frozenset[str]], features: frozenset[str]) -> str:
         """Return something that all members have, and a node with these features lacks."""

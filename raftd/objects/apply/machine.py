@@ -208,6 +208,9 @@ class ObjectMachine(StateMachine):
     def _raftd_shortfall(self, members: list[frozenset[str]], features: frozenset[str]) -> str:
         return self._abilities.shortfall(members, features)
 
+    def _raftd_lacks_in_every_version(self, command: bytes, features: frozenset[str]) -> str:
+        return self._abilities.lacks_in_every_version(command, features)
+
     def _raftd_unreadable(self, command: bytes) -> str:
         return self._abilities.unreadable(command)
 

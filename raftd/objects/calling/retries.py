@@ -171,7 +171,7 @@ class Retries:
             return 0.0
         if self._first_refusal is not None and error.code in (Code.REFUSED, Code.TOO_LARGE):
             error = self._first_refusal
-        too_new = error.details.get("reason") in ("lacks", "cluster_version")
+        too_new = _is_version_too_new(error)
         can_lower = self.version > 1 and not (self.batch_key or self._is_answered)
         # The key may have been used before every member had this version. It admits one command,
         # so an earlier version is safe even if this one has run.
@@ -224,6 +224,18 @@ class Retries:
             outcome=Outcome.UNKNOWN,
             details={**error.details, "idempotency_key": key},
         )
+
+
+def _is_version_too_new(error: AdminError) -> bool:
+    """Return whether a call may have been refused only for its version.
+
+    Any other obstacle could end before the next attempt, which would then run in a version that
+    all members have left long ago.
+    """
+    details = error.details
+    if details.get("reason") == "cluster_version":
+        return int(details.get("needed", ROWS_VERSION)) <= ROWS_VERSION
+    return details.get("reason") == "lacks" and details.get("call_versions") != "all"
 
 
 class Sender(Protocol):
