@@ -50,6 +50,29 @@ def test_an_abort_names_the_voters_of_a_lost_finalize(cluster):
     follow_advice(run, 2, 1)
 
 
+def test_an_abort_ends_a_dispute_with_one_of_two_new_voters_that_has_lost_entries(cluster):
+    run = cluster()
+    nodes = run.world.nodes
+    done(run, 1, kind=Change.BEGIN, voters=[2, 3])
+    nodes[2].note_end()
+    nodes[2].mistakes = 1
+    assert run.serves(1000.0)
+    assert run.wait(5000.0, nodes[1].witnesses.differing)
+    run.wait(2000.0)
+    lose_sector(run, 2)
+    for node_id in (1, 3):
+        run.world.operate(node_id, "compact", 0)
+    run.kill(1)  # Node 2 would stop, since this leader counts what it has lost.
+    run.mend_all()
+    assert not run.serves(10_000.0)  # A snapshot would hide the dispute.
+    node_id, advice = run.advice()
+    assert "raftctl member abort" in advice
+    done(run, node_id, seconds=60.0, kind=Change.ABORT)
+    assert run.wait(15_000.0, lambda: not any(nodes[k].health().reasons for k in (1, 2, 3)))
+    assert run.serves(1000.0)
+    assert not nodes[2].wrong_since()
+
+
 def test_an_abort_advises_no_recovery_from_a_longer_log_that_is_gone(cluster):
     run = led_by_a_new_voter(cluster)
     cut_power(run, run.world.nodes[1], KEEP_ALL, torn=True)

@@ -136,7 +136,8 @@ class LostSectors(_Outages):
         others = world.faulty() - {node.id}
         sound = frozenset().union(*quorums) - others - {node.id}
         # Half of the voters may lose entries, but a dispute needs a majority of witnesses.
-        if others and world.has_gone_wrong and not has_majority(quorums, sound):
+        is_wrong = node.id in world.has_gone_wrong
+        if (others or is_wrong) and world.has_gone_wrong and not has_majority(quorums, sound):
             return False
         return len(others) < self._tolerated(node)
 
