@@ -174,8 +174,7 @@ class MembershipPart(LeaderPart[StorageT]):
             return
         if self.transfer.target:
             self.abort_leader_transfer()
-        # A transfer should be done within an election timeout; the timer starts with it.
-        self.election_elapsed = 0
+        # Unlike in the crate, `election_elapsed` runs on: a transfer must not delay CheckQuorum.
         self._start_transfer(target, self.config.election_tick)
 
     def abort_leader_transfer(self) -> None:

@@ -501,3 +501,14 @@ def test_a_successor_finalizes_only_the_change_of_its_timeout_now(
     assert successor.leads
     successor.acknowledge_all(2)
     assert successor.raft.is_in_membership_change() == is_aborted
+
+
+@pytest.mark.parametrize("interval", [1, 5, 9, 19])
+def test_transfers_do_not_keep_a_leader_without_a_quorum(interval: int) -> None:
+    leader = a_leader(voters=[1, 2, 3], check_quorum=True)
+    leader.acknowledge_all(2, 3)
+    for tick in range(2 * leader.raft.config.election_tick):
+        if tick % interval == 0 and leader.raft.is_leader():
+            transfer(leader, 2 + tick % 2)
+        leader.tick(1)
+    assert not leader.raft.is_leader()
