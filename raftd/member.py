@@ -13,7 +13,7 @@ from pathlib import Path
 from time import perf_counter
 from typing import Final, Protocol
 
-from raft import Config, RawNode, ReadOnlyOption
+from raft import Config, RawNode, ReadOnlyOption, StateRole
 from raftd.config.options import TICKS_PER_HEARTBEAT, DaemonConfig
 from raftd.consensus.causes import Problem
 from raftd.consensus.crash_points import CrashingDriver, CrashingReplica
@@ -152,8 +152,11 @@ class Member(Wiring):
         node = self.consensus
         deadline = self.loop.time() + seconds
         node.closing = True
+        led_term = node.leading_term
         if self.config.transfer_on_stop:
             await self._hand_over(deadline)
+        if 0 < led_term < node.raft.term or node.flush_waits:
+            await self._await_election(deadline)
         await node.until(
             lambda: len(node.proposals) == 0, min(deadline, self.loop.time() + _DRAIN_SECONDS_MAX)
         )
@@ -173,6 +176,18 @@ class Member(Wiring):
             await node.until(lambda: not node.is_leader, min(deadline, patience))
             if deadline <= patience:
                 return
+
+    async def _await_election(self, deadline: float) -> None:
+        """Stay to vote: the vote waits for its flush, and may decide between two candidates."""
+        node, view = self.consensus, self.consensus.cluster
+
+        def is_needed() -> bool:
+            undecided = node.raft.state is StateRole.Follower and not node.raft.leader_id
+            return undecided and view.quorum_linked and not view.outside
+
+        # Any longer, and this node could be elected itself.
+        patience = self.loop.time() + self.config.election_timeout
+        await node.until(lambda: not is_needed(), min(deadline, patience))
 
     def ticked(self) -> None:
         """Also save the state once it has rested, because only the next entry would do that."""

@@ -3,6 +3,7 @@
 import asyncio
 import queue
 import threading
+import time
 from contextlib import AsyncExitStack
 
 import pytest
@@ -258,3 +259,18 @@ def test_a_function_that_takes_the_term_leaves_the_block_of_its_task(start):
         assert other.cancelled()
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("resigns", [False, True])
+def test_a_leader_with_a_slow_disk_votes_before_it_stops(start, monkeypatch, resigns):
+    monkeypatch.setattr("raftd.consensus.loop.INLINE_SECONDS_MAX", 0)
+    cluster = start("log", 2, election_timeout=1.0)  # The successor needs both votes.
+    cluster.sync()
+    leader = cluster.leader()
+    old, new = (cluster.node(k)._node._access.running().consensus for k in (leader, 3 - leader))
+    term = old.leading_term
+    monkeypatch.setattr(old._flusher, "_sync", lambda: time.sleep(0.05))
+    if resigns:
+        cluster.node(leader).resign()
+    cluster.stop(leader)
+    cluster.wait_for(lambda: new._led_term > term)
