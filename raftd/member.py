@@ -162,16 +162,15 @@ class Member(Wiring):
         )
 
     async def _hand_over(self, deadline: float) -> None:
-        """Offer the leadership twice, because the first choice may have just stopped or frozen."""
+        """Offer the leadership twice, because the first choice may lag, or have just stopped."""
         node, target = self.consensus, 0
         for _ in range(2):
             others = set(node.raft.prs.ids()) - {target}
             target = node.cluster.best_successor(others) or target
             if not (target and node.is_leader):
                 return
-            if target in others:
-                self._log.info("handing leadership over", to=target)
-                node.hand_over(target)
+            self._log.info("handing leadership over", to=target)
+            node.hand_over(target)
             patience = self.loop.time() + self.config.election_timeout
             await node.until(lambda: not node.is_leader, min(deadline, patience))
             if deadline <= patience:

@@ -274,3 +274,14 @@ def test_a_leader_with_a_slow_disk_votes_before_it_stops(start, monkeypatch, res
         cluster.node(leader).resign()
     cluster.stop(leader)
     cluster.wait_for(lambda: new._led_term > term)
+
+
+def test_a_stopping_leader_asks_its_only_successor_twice(start, monkeypatch):
+    cluster, targets = start("log", 2), []
+    cluster.sync()
+    leader = cluster.leader()
+    consensus = cluster.node(leader)._node._access.running().consensus
+    monkeypatch.setattr(consensus.raft, "_check_quorum_active", lambda: None)
+    monkeypatch.setattr(consensus, "hand_over", targets.append)  # As if each transfer timed out.
+    cluster.stop(leader)
+    assert targets == [3 - leader] * 2
