@@ -47,6 +47,7 @@ def test_each_call_has_a_loop_of_its_own(single, run):
 
 def test_closing_ends_the_waits_of_every_loop(single):
     client, watches = AsyncClient(single, timeout=DEADLINE), []
+    asyncio.run(client.kv.put("other", ""))  # The revision of an empty store is 0.
 
     async def follow():
         changes = client.kv.watch("never", start_revision=1)
