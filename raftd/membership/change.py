@@ -335,7 +335,7 @@ class Membership:
         reply.index = await self.planned.record(plan, _seconds_left(deadline))
         voters, present = target.voters_after(request), frozenset(before.voters)
         # What the reply promises must not rest on a member that has just frozen.
-        if voters != present and not request.unsafe:
+        if not request.unsafe:
             facts = await self._roll_call(voters | present, deadline)
             missing = {**facts.missing, **unreachable.reasons}
             judge_change(reply, request, target, replace(facts, missing=missing))
@@ -440,7 +440,7 @@ class Membership:
                 hint="see `raftctl member status`",
             )
         reply.index = await self.planned.record(_plan_of(request), _seconds_left(deadline))
-        if not request.unsafe and voters != {*before.voters_outgoing}:
+        if not request.unsafe:
             facts = await self._roll_call(voters | {*before.voters_outgoing}, deadline)
             judge_outcome(reply, facts, voters)
         return reply
