@@ -40,7 +40,7 @@ from raftwire.envelope import (
     pack_origin,
     unpack_origin,
 )
-from raftwire.errors import AdminError, Code, Outcome
+from raftwire.errors import AdminError, Code, Outcome, in_lines
 from raftwire.limits import ENTRIES_PER_FRAME_MAX, MIB
 from raftwire.peer import ControlCommand, PeerFrame
 from raftwire.proto.peer_pb2 import Forward, ForwardRefused
@@ -83,6 +83,17 @@ Confirm = Callable[[AdminError, str, bytes, Client, float], AdminError | None]
 """Answers a client within so many seconds, after checking a refusal again; or returns an error."""
 
 
+def lacks_error(lacking: dict[int, str], *, in_every_version: bool) -> AdminError:
+    """Return the refusal of a command, given what the code of each member lacks for it."""
+    details = {"reason": "lacks", "members": ",".join(map(str, lacking))}
+    return AdminError(
+        Code.UNSUPPORTED,
+        in_lines(*(f"the code of node {k} lacks {what}" for k, what in lacking.items())),
+        hint="run the new code on every member first",
+        details=details | ({"call_versions": "all"} if in_every_version else {}),
+    )
+
+
 class Proposals(AdmittedRequests):
     """The proposals of this node's clients, and those that followers forward to it."""
 
@@ -106,8 +117,6 @@ class Proposals(AdmittedRequests):
         self._conditions_until = 0.0
         # Whether a follower's own check of the default machine's commands is not enough.
         self.may_misjudge: Callable[[int], bool] = lambda peer_id: False
-        # A leader's UNSUPPORTED has no details, which a caller needs to try an earlier version.
-        self.refusal_details: Callable[[str, bytes], dict[str, str]] = lambda machine, data: {}
         self.guard("", (), (), lambda machine, data: None, lambda refusal, *_: refusal)
 
     def __len__(self) -> int:
@@ -291,9 +300,11 @@ class Proposals(AdmittedRequests):
                 hint=refused.hint,
                 outcome=Outcome.NOT_APPLIED,
                 retry_after_ms=refused.retry_after_ms,
+                details=refused.details,
             )
             if refused.code == Code.UNSUPPORTED:
-                error.details |= self.refusal_details(machine_name(proposal.context), proposal.data)
+                # 0.3.0 sends no details, and a caller needs this one to try an earlier version.
+                error.details.setdefault("reason", "lacks")
             self._fail((proposal,), error)
         if again:
             # Wait a moment for the next leader instead of asking the same one again and again.
@@ -415,7 +426,9 @@ class Proposals(AdmittedRequests):
             elif len(data) > self._config.max_entry_bytes:
                 limit = self._config.max_entry_bytes
                 words = f"the proposal has {len(data)} bytes; the limit of the leader is {limit}"
-                self._refuse_forward(peer_id, meant, [context], Code.TOO_LARGE, words)
+                details = {"limit": "max_entry_bytes", "value": len(data), "cap": limit}
+                error = AdminError(Code.TOO_LARGE, words, details=details)
+                self._refuse_forward(peer_id, meant, [context], error)
             elif context[0] not in checked or self._can_apply(peer_id, meant, context, data):
                 good.append((context, data))
         if not good:
@@ -425,7 +438,7 @@ class Proposals(AdmittedRequests):
         if meant != raft.term or not raft.is_leader() or peer_id not in raft.prs.progress:
             words = f"node {self._id} does not lead in the term the proposal was meant for"
             contexts = [context for context, _ in good]
-            self._refuse_forward(peer_id, meant, contexts, Code.NOT_LEADER, words)
+            self._refuse_forward(peer_id, meant, contexts, AdminError(Code.NOT_LEADER, words))
         elif (
             self.refusal is None
             or raft.lead_transferee
@@ -451,9 +464,12 @@ class Proposals(AdmittedRequests):
         self, peer_id: int, term: int, context: bytes, error: AdminError
     ) -> None:
         """Pass on a confirmed refusal; after any other error the follower forwards again."""
-        is_final = error.code == Code.UNSUPPORTED and not error.retryable
-        code = Code.UNSUPPORTED if is_final else Code.NOT_LEADER
-        self._refuse_forward(peer_id, term, [context], code, error.message, error.hint)
+        if error.code != Code.UNSUPPORTED or error.retryable:
+            error = AdminError(Code.NOT_LEADER, error.message, hint=error.hint)
+        elif (machine := machine_name(context)) and machine not in self._hosted:
+            # The follower has it, so it is not the cluster that lacks it.
+            error = lacks_error({self._id: f"the state machine {machine!r}"}, in_every_version=True)
+        self._refuse_forward(peer_id, term, [context], error)
 
     def _refuse_writes(
         self, peer_id: int, items: list[tuple[bytes, bytes]], refusal: AdminError
@@ -465,9 +481,9 @@ class Proposals(AdmittedRequests):
             if context[0] != CONTROL and not self._frees_space(data, machine_name(context))
         }
         if refused:
-            words, code = f"on leader {self._id}: {refusal.message}", Code[refusal.code]
-            term = self._raft.term
-            self._refuse_forward(peer_id, term, sorted(refused), code, words, refusal.hint)
+            words = f"on leader {self._id}: {refusal.message}"
+            error = AdminError(refusal.code, words, hint=refusal.hint, details=refusal.details)
+            self._refuse_forward(peer_id, self._raft.term, sorted(refused), error)
         return [item for item in items if item[0] not in refused]
 
     def _append_forwarded(self, peer_id: int, items: list[tuple[bytes, bytes]]) -> None:
@@ -479,23 +495,17 @@ class Proposals(AdmittedRequests):
                 self._append_forwarded(peer_id, items[:half])
                 self._append_forwarded(peer_id, items[half:])
                 return
-            contexts, code = [context for context, _ in items], _REFUSALS[error.reason]
-            self._refuse_forward(peer_id, self._raft.term, contexts, code, error.message)
+            refusal = AdminError(_REFUSALS[error.reason], error.message)
+            self._refuse_forward(peer_id, self._raft.term, [each for each, _ in items], refusal)
 
     def _refuse_forward(
-        self,
-        peer_id: int,
-        term: int,
-        contexts: list[bytes],
-        code: Code,
-        message: str,
-        hint: str | None = None,
+        self, peer_id: int, term: int, contexts: list[bytes], error: AdminError
     ) -> None:
         frame = PeerFrame()
         refused = frame.refused
-        refused.code, refused.message = code.value, message
-        refused.hint = code.facts.hint if hint is None else hint
-        refused.retry_after_ms = code.facts.retry_after_ms
+        refused.code, refused.message, refused.hint = str(error.code), error.message, error.hint
+        refused.retry_after_ms = error.retry_after_ms
+        refused.details.update(error.details)
         refused.leader, refused.term = self._raft.leader_id, term
         for context in contexts:
             _, incarnation, sequence = _ORIGIN.unpack_from(context, 1)

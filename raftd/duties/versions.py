@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.pending import HOLD_ELECTIONS, CallbackClient, Client, over_limit
+from raftd.consensus.proposals import lacks_error
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.catalog import Features, features_of
 from raftd.state_machine.hosted import HostedMachine
@@ -74,7 +75,6 @@ class Versions:
         node.cluster.lacking_code = self.lacking_code
         node.cluster.is_code_unchecked = self.is_code_unchecked
         node.proposals.may_misjudge = self._may_misjudge
-        node.proposals.refusal_details = self._refusal_details
         self._unconfirmed_bytes = 0
         self._in_flight = False
         self._changed = True
@@ -383,12 +383,7 @@ class Versions:
         if is_current and (blocks_caller is None or (always and blocks_caller(command))):
             now = self._node.loop.time()
             self._lacked |= {k: (what[:_TEXT_MAX], known[k], now) for k, what in lacking.items()}
-        return AdminError(
-            Code.UNSUPPORTED,
-            in_lines(*(f"the code of node {k} lacks {what}" for k, what in lacking.items())),
-            hint="run the new code on every member first",
-            details={**_lacks_details(bool(always)), "members": ",".join(map(str, lacking))},
-        )
+        return lacks_error(lacking, in_every_version=bool(always))
 
     def _other_records(self, ids: Collection[int]) -> dict[int, Features]:
         """Return the recorded features of these members if all may be newer than the announced."""
@@ -397,14 +392,6 @@ class Versions:
         recorded, known = self._applier.catalog.features, self._known_features()
         differ = all(recorded.get(k) not in (None, known[k]) for k in ids)
         return {k: recorded[k] for k in ids} if differ else {}
-
-    def _refusal_details(self, name: str, command: bytes) -> dict[str, str]:
-        """Return the details of a leader's refusal, judged by the features that it has recorded."""
-        hosted, recorded = self._applier.named(name), self._applier.catalog.features
-        always = {}
-        with suppress(Exception):  # The command may be malformed.
-            always = self._lacking(hosted, command, recorded, in_every_version=True)
-        return _lacks_details(bool(always))
 
     def _may_misjudge(self, peer_id: int) -> bool:
         """Return whether the leader must check a follower's commands for the default machine.
@@ -549,10 +536,6 @@ class Versions:
         self._in_flight, self._changed = False, True
         if not (isinstance(result, Applied) and result.outcome is ApplyOutcome.APPLIED):
             self._node.loop.call_at(self._node.loop.time() + 1.0, self.consider)
-
-
-def _lacks_details(in_every_version: bool) -> dict[str, str]:
-    return {"reason": "lacks"} | ({"call_versions": "all"} if in_every_version else {})
 
 
 def _try_again(text: str) -> AdminError:

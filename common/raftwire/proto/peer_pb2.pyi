@@ -181,7 +181,14 @@ class Forward(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[_eraftpb_pb2.Entry, _Mapping]]] = ...) -> None: ...
 
 class ForwardRefused(_message.Message):
-    __slots__ = ("incarnation", "sequences", "code", "message", "hint", "retry_after_ms", "leader", "term")
+    __slots__ = ("incarnation", "sequences", "code", "message", "hint", "retry_after_ms", "leader", "term", "details")
+    class DetailsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     SEQUENCES_FIELD_NUMBER: _ClassVar[int]
     CODE_FIELD_NUMBER: _ClassVar[int]
@@ -190,6 +197,7 @@ class ForwardRefused(_message.Message):
     RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
+    DETAILS_FIELD_NUMBER: _ClassVar[int]
     incarnation: int
     sequences: _containers.RepeatedScalarFieldContainer[int]
     code: str
@@ -198,7 +206,8 @@ class ForwardRefused(_message.Message):
     retry_after_ms: int
     leader: int
     term: int
-    def __init__(self, incarnation: _Optional[int] = ..., sequences: _Optional[_Iterable[int]] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., retry_after_ms: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ...) -> None: ...
+    details: _containers.ScalarMap[str, str]
+    def __init__(self, incarnation: _Optional[int] = ..., sequences: _Optional[_Iterable[int]] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., retry_after_ms: _Optional[int] = ..., leader: _Optional[int] = ..., term: _Optional[int] = ..., details: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Relay(_message.Message):
     __slots__ = ("id", "request", "uid", "pid", "role", "name")

@@ -1,0 +1,45 @@
+"""A leader appends a command only if it passes the checks then, and says why it does not."""
+
+import pytest
+
+import raftd
+from raftwire import Client, admin
+from tests.embed.test_versions import Shop, Shop2, ignore_connections, refused, versions_of
+from tests.harness.ctl import run_ctl
+
+
+def lead(cluster, id):
+    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", str(id))
+
+
+def test_a_follower_passes_on_the_details_of_missing_code(start, monkeypatch):
+    cluster = start(Shop2, 3)
+    lead(cluster, 1)
+    cluster.sync()
+    follower = versions_of(cluster[3])
+    cluster.wait_for(lambda: follower.of(2).features)
+    ignore_connections(monkeypatch, follower)
+    cluster.restart(2, Shop)
+    cluster.sync()
+    monkeypatch.setattr(follower, "_lacking", lambda *_, **__: {})  # Its records lag too.
+    details = {"reason": "lacks", "call_versions": "all", "members": "2"}
+    assert refused(cluster[3].bonus).details == details
+
+
+def test_a_follower_passes_on_the_details_of_a_limit(start):
+    cluster = start(Shop, 2)
+    cluster.restart(1, max_entry_bytes=2**16)
+    cluster.sync()
+    lead(cluster, 1)
+    with Client(cluster.socket(2)) as client, pytest.raises(raftd.AdminError) as caught:
+        client.call(admin.propose(bytes(70_000), "").for_machine("log"))
+    assert caught.value.details == {"limit": "max_entry_bytes", "value": "70000", "cap": "65536"}
+
+
+def test_a_leader_without_an_object_names_itself(start, monkeypatch):
+    cluster = start(size=2, objects={"shop": Shop})
+    cluster.restart(2, objects={"shop": Shop, "new": Shop2})
+    lead(cluster, 1)
+    new = cluster.object(2, "new")
+    monkeypatch.setattr(versions_of(new), "_known_features", dict)
+    assert refused(new.price).details == {"reason": "lacks", "call_versions": "all", "members": "1"}
