@@ -55,7 +55,11 @@ _BATCH_BYTES: Final = MIB // 4
 _BATCH_FORWARDS: Final = 16
 """A leader lets its next batch grow to so many bytes of its own clients, or frames of followers."""
 
+_CHECKS_PER_TURN: Final = 256
+"""Of held proposals, up to `_BATCH_BYTES`: a check may decode the arguments of a call."""
+
 _DATA: Final = attrgetter("data")
+_SEQUENCE: Final = attrgetter("sequence")
 _NOOP: Final = ControlCommand(noop={}).SerializeToString()
 
 _REFUSALS: Final = {
@@ -109,6 +113,7 @@ class Proposals(AdmittedRequests):
         # From taking a client's proposal to answering it, for those that were applied.
         self.times = Durations()
         self._sequence = 0
+        self._outdated = 0  # The last sequence number whose checks may no longer hold.
         self.waiting = PendingProposals(HOLD_ELECTIONS * context.config.election_timeout)
         self.forwards: deque[tuple[int, list[Entry]]] = deque()
         self._forward_after = 0.0
@@ -334,6 +339,36 @@ class Proposals(AdmittedRequests):
         """There is a new leader: held proposals go to it at once."""
         self._forward_after = 0.0
 
+    def check_again(self) -> None:
+        """Repeat the checks of all proposals so far, if this node comes to append them."""
+        self._outdated = self._sequence
+
+    def _still_allowed(self, proposals: list[Proposal]) -> list[Proposal]:
+        """Repeat outdated checks; return the proposals to append in this turn."""
+        allowed, count, size = [], 0, 0
+        for at, each in enumerate(proposals):
+            if count >= _CHECKS_PER_TURN or size >= _BATCH_BYTES:
+                self.waiting.give_back(proposals[at:])
+                self._schedule()
+                break
+            if each.sequence <= self._outdated and each.context[0] != CONTROL:
+                count, size = count + 1, size + len(each.data)
+                if not self._passes(each):
+                    continue
+            allowed.append(each)
+        return allowed
+
+    def _passes(self, proposal: Proposal) -> bool:
+        """As leader, refuse a held proposal unless it passes the checks of a forwarded one."""
+        machine, data = machine_name(proposal.context), proposal.data
+        refusal, fail = self._vet(machine, data), partial(self._fail, (proposal,))
+        if refusal is None and self.refusal is not None and not self._frees_space(data, machine):
+            refusal = self.refusal
+        client, seconds = CallbackClient(fail), proposal.deadline - self._loop.time()
+        if refusal and (error := self._confirm(refusal, machine, data, client, seconds)):
+            fail(error)
+        return refusal is None
+
     def _send_proposals(self) -> None:
         """Append or forward the held proposals, if there is a leader."""
         leader_id = self._raft.leader_id
@@ -343,9 +378,11 @@ class Proposals(AdmittedRequests):
             # Without a majority the outcome would only become unknown.
             if self._cluster.quorum_linked and not self._raft.lead_transferee:
                 proposals = self.waiting.take_held()
+                if min(map(_SEQUENCE, proposals)) <= self._outdated:
+                    proposals = self._still_allowed(proposals)
                 if self._has_conditions:
                     self._append_with_conditions(proposals)
-                else:
+                elif proposals:
                     self._append(proposals)
         elif self._network.reachable(leader_id) and self._loop.time() >= self._forward_after:
             proposals = self.waiting.take_held()

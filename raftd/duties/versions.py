@@ -460,6 +460,7 @@ class Versions:
     def reconsider(self) -> None:
         """Check again after the leader, the members, their code or the settings changed."""
         self._changed = True
+        self._node.proposals.check_again()
         self.consider()
 
     def consider(self) -> None:

@@ -1,5 +1,7 @@
 """A leader appends a command only if it passes the checks then, and says why it does not."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 import raftd
@@ -43,3 +45,20 @@ def test_a_leader_without_an_object_names_itself(start, monkeypatch):
     new = cluster.object(2, "new")
     monkeypatch.setattr(versions_of(new), "_known_features", dict)
     assert refused(new.price).details == {"reason": "lacks", "call_versions": "all", "members": "1"}
+
+
+def test_a_held_call_is_checked_again_when_its_node_is_elected(start, monkeypatch):
+    cluster = start(Shop2, 3)
+    lead(cluster, 1)
+    cluster.sync()
+    proposals = versions_of(cluster[3])._node.proposals
+    monkeypatch.setattr(proposals, "_forward", lambda leader, unsent: unsent)
+    monkeypatch.setattr(proposals.waiting, "may_hold", lambda *_: True)
+    with ThreadPoolExecutor() as pool:
+        price = pool.submit(cluster[3].price.options(timeout=60))
+        cluster.wait_for(lambda: proposals.held)
+        cluster.restart(2, Shop)
+        cluster.sync()
+        lead(cluster, 3)
+        assert price.result() == 10
+    assert cluster[2].pay(1) == 1001

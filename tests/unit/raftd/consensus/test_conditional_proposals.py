@@ -8,7 +8,7 @@ from raftd.consensus.context import Counters
 from raftd.consensus.pending import CallbackClient
 from raftd.consensus.proposals import Proposals
 from raftwire.envelope import PROPOSAL, pack_origin
-from raftwire.errors import Code, Outcome
+from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto.peer_pb2 import Forward
 
 
@@ -43,7 +43,7 @@ class Leader:
             schedule=lambda: None,
             failed=False,
             closing=False,
-            owner=SimpleNamespace(frees_space=None),
+            owner=SimpleNamespace(frees_space=lambda data, machine: data == b"delete"),
         )
         self.proposals = Proposals(
             context, SimpleNamespace(outside=False, outvoted_at=0, quorum_linked=True)
@@ -91,3 +91,32 @@ def test_a_proposal_lost_with_its_term_is_not_repeated_unchecked(next_leader):
     leader.proposals.turn()
     assert (leader.log[10:], leader.sent) == ([], [])
     assert leader.refusals() == [Code.NOT_LEADER] * 2
+
+
+@pytest.mark.parametrize("was_sent", [False, True])
+def test_a_new_leader_without_free_space_refuses_its_earlier_writes(was_sent):
+    leader = Leader()
+    leader.propose(b"put")
+    leader.propose(b"delete")
+    leader.proposals.propose_control(CallbackClient(), 0, b"control", 5.0)
+    if was_sent:
+        leader.proposals.turn()
+        del leader.log[9:]
+    leader.raft.term, leader.proposals.refusal = 4, AdminError(Code.QUOTA, "full")
+    leader.proposals.check_again()
+    leader.proposals.retry_from_old_terms(4)
+    leader.proposals.turn()
+    assert (leader.log[9:], leader.refusals()) == ([b"delete", b"control"], [Code.QUOTA])
+
+
+@pytest.mark.parametrize("limit", ["_CHECKS_PER_TURN", "_BATCH_BYTES"])
+def test_a_turn_checks_only_some_held_proposals_again(monkeypatch, limit):
+    monkeypatch.setattr(f"raftd.consensus.proposals.{limit}", 2)
+    leader = Leader()
+    for data in (b"a", b"b", b"c"):
+        leader.propose(data)
+    leader.proposals.check_again()
+    leader.propose(b"d")
+    for appended in (b"ab", b"abcd"):
+        leader.proposals.turn()
+        assert b"".join(leader.log[9:]) == appended
