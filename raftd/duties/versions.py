@@ -22,9 +22,11 @@ from raftd.state_machine.interface import CannotApply
 from raftd.state_machine.registry import BUILT_IN
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX, NAMED_MACHINES_VERSION
 from raftd.version import __version__
+from raftwire.envelope import CONTROL
 from raftwire.errors import AdminError, Code, encodable, in_lines
-from raftwire.limits import KIB, MEMBERS_MAX, PEER_FRAME_BYTES_MAX
+from raftwire.limits import KIB, MEMBERS_MAX, MIB, PEER_FRAME_BYTES_MAX
 from raftwire.peer import ControlCommand
+from raftwire.proto import PARSE_ERRORS
 from raftwire.proto.peer_pb2 import MachineSupport, MemberSupport, Support
 
 _TIMEOUT_SECONDS: Final = 10.0
@@ -46,6 +48,9 @@ FEATURES_BYTES_MAX: Final = PEER_FRAME_BYTES_MAX - 128 * KIB
 _SUPPORT_BYTES: Final = 1024 * 1024
 """Beyond this, the features of further members go into the next entry, which must fit a frame."""
 
+UNAPPLIED_BYTES_MAX: Final = 8 * MIB
+"""A new leader searches so much of its log for records; more would delay its heartbeats."""
+
 
 class MemberVersion(NamedTuple):
     """A member's announcement on its current connection; empty if it is not connected."""
@@ -65,6 +70,9 @@ class Versions:
         self._wall_ms = wall_ms
         self._applier = applier
         self._announced: dict[int, MemberVersion] = {}
+        # What the leader of that term knows of features, and may not have applied as a record yet.
+        self._latest: dict[int, Features] = {}
+        self._latest_term = -1
         self._features = self._own_features()
         self._support = Support()
         self._announces: object = None  # The parts of it that can change.
@@ -159,7 +167,10 @@ class Versions:
 
     def lost(self, peer_id: int) -> None:
         """Forget a node's announcement, since it may reconnect with different code."""
-        self._announced.pop(peer_id, None)
+        features = self._announced.pop(peer_id, MemberVersion()).features
+        has_record = self.current >= NAMED_MACHINES_VERSION and peer_id in self._node.raft.prs.ids()
+        if features is not None and has_record and self._node.is_leader:
+            self._latest[peer_id] = features
         self._reported.pop(peer_id, None)
 
     def waits(self, node_id: int, support: Support) -> None:
@@ -254,6 +265,8 @@ class Versions:
     def _known_features(self) -> dict[int, Features]:
         """Return the features of each member, as far as they are known."""
         recorded = self._applier.catalog.features
+        if self._latest and self._latest_term == self._node.leading_term:
+            recorded = recorded | self._latest
         found = {
             node_id: recorded.get(node_id) if member.features is None else member.features
             for node_id, member in self.members().items()
@@ -460,8 +473,23 @@ class Versions:
     def reconsider(self) -> None:
         """Check again after the leader, the members, their code or the settings changed."""
         self._changed = True
+        if self._node.is_leader and self._latest_term != self._node.leading_term:
+            self._latest, self._latest_term = self._unapplied_records(), self._node.leading_term
         self._node.proposals.check_again()
         self.consider()
+
+    def _unapplied_records(self) -> dict[int, Features]:
+        """Return the features that former leaders have recorded after the applied index."""
+        log, found = self._node.raft.raft_log, {}
+        entries = self._features and log.entries(self._applier.index + 1, UNAPPLIED_BYTES_MAX)
+        if not entries or entries[-1].index < log.last_index():
+            return {}  # A record in one part could hide a later one for the whole term.
+        for entry in entries:
+            if not entry.entry_type and entry.context and entry.context[0] == CONTROL:
+                with suppress(*PARSE_ERRORS):  # Applying reports it.
+                    for member in ControlCommand.FromString(entry.data).set_support.members:
+                        found[member.id] = features_of(member.machines)
+        return found
 
     def consider(self) -> None:
         """Propose a new version or changed features. Called after entries are applied."""
@@ -479,7 +507,7 @@ class Versions:
             command.set_version.members.extend(members)
             command.set_version.unix_ms = self._wall_ms()
         elif self.current >= NAMED_MACHINES_VERSION:
-            for support in self._unrecorded(members):
+            for support in self._unrecorded():
                 command.set_support.members.append(support)
         if command.WhichOneof("command") is None:
             self._propose_due()
@@ -496,13 +524,12 @@ class Versions:
         self._in_flight = refused is None
         self._changed = refused is not None
 
-    def _unrecorded(self, members: dict[int, MemberVersion]) -> Iterable[MemberSupport]:
+    def _unrecorded(self) -> Iterable[MemberSupport]:
         """Yield the changed features of as many members as one entry should hold."""
         recorded, total = self._applier.catalog.features, 0
         most = min(FEATURES_BYTES_MAX, self._node.config.max_pending_bytes)
-        for node_id, member in members.items():
-            features = member.features
-            if features is None or not (features or self._features or node_id in recorded):
+        for node_id, features in self._known_features().items():
+            if not (features or self._features or node_id in recorded):
                 continue
             if features != recorded.get(node_id):
                 size = _size(features)

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import raftd
+from raft.raft_log import RaftLog
 from raftwire import Client, admin
 from tests.embed.test_versions import Shop, Shop2, ignore_connections, refused, versions_of
 from tests.harness.ctl import run_ctl
@@ -62,3 +63,31 @@ def test_a_held_call_is_checked_again_when_its_node_is_elected(start, monkeypatc
         lead(cluster, 3)
         assert price.result() == 10
     assert cluster[2].pay(1) == 1001
+
+
+@pytest.mark.parametrize("first_leader", [1, 3])
+def test_a_leader_counts_a_rollback_before_it_applies_the_record(start, monkeypatch, first_leader):
+    cluster = start(Shop2, 3)
+    lead(cluster, first_leader)
+    cluster.sync()
+    versions, bound = versions_of(cluster[3]), RaftLog.applied_index_upper_bound
+    node, other = versions._node, versions_of(cluster[1])._applier.catalog
+    with ThreadPoolExecutor() as pool, monkeypatch.context() as patch:
+        patch.setattr(
+            RaftLog,
+            "applied_index_upper_bound",
+            lambda log: log.applied if log is node.raft.raft_log else bound(log),
+        )
+        cluster.restart(2, Shop)
+        cluster.wait_for(lambda: "bonus" not in str(other.features[2]))
+        cluster.node(2).close()
+        cluster.wait_for(lambda: versions.of(2).features is None)
+        pool.submit(lead, cluster, 3)
+        cluster.wait_for(lambda: node.is_leader)
+        answer = pool.submit(refused, cluster[3].bonus.options(idempotency_key="k", timeout=60))
+        cluster.wait_for(
+            lambda: (
+                versions._unconfirmed_bytes or "bonus" in str(node.proposals.waiting.pending.copy())
+            )
+        )
+    assert answer.result().details["members"] == "2"
