@@ -155,33 +155,47 @@ class Member(Wiring):
         led_term = node.leading_term
         if self.config.transfer_on_stop:
             await self._hand_over(deadline)
-        if 0 < led_term < node.raft.term or node.flush_waits:
+        if led_term or node.flush_waits:
             await self._await_election(deadline)
         await node.until(
             lambda: len(node.proposals) == 0, min(deadline, self.loop.time() + _DRAIN_SECONDS_MAX)
         )
+        if not self.config.transfer_on_stop:
+            return
+        # The members that vote for this node would wait a whole election timeout for it.
+        if node.raft.state is StateRole.Candidate:
+            await self._await_election(deadline)
+        if node.leading_term > led_term:
+            await self._hand_over(deadline)
+            await self._await_election(deadline)
 
     async def _hand_over(self, deadline: float) -> None:
         """Offer the leadership twice, because the first choice may lag, or have just stopped."""
-        node, target = self.consensus, 0
+        node, view, target = self.consensus, self.consensus.cluster, 0
+
+        def is_over() -> bool:
+            has_left = not view.reachable(target) and view.best_successor() != 0
+            return has_left or not node.is_leader
+
         for _ in range(2):
             others = set(node.raft.prs.ids()) - {target}
-            target = node.cluster.best_successor(others) or target
+            target = view.best_successor(others) or target
             if not (target and node.is_leader):
                 return
+            if target not in others:
+                node.cancel_transfer()  # After a pause it has ticks left, and would not restart.
             self._log.info("handing leadership over", to=target)
             node.hand_over(target)
             patience = self.loop.time() + self.config.election_timeout
-            await node.until(lambda: not node.is_leader, min(deadline, patience))
-            if deadline <= patience:
+            if not await node.until(is_over, min(deadline, patience)) and deadline <= patience:
                 return
 
     async def _await_election(self, deadline: float) -> None:
-        """Stay to vote: the vote waits for its flush, and may decide between two candidates."""
+        """Wait for a winner: this node's vote needs a flush, and may decide the election."""
         node, view = self.consensus, self.consensus.cluster
 
         def is_needed() -> bool:
-            undecided = node.raft.state is StateRole.Follower and not node.raft.leader_id
+            undecided = node.raft.state is not StateRole.PreCandidate and not node.raft.leader_id
             return undecided and view.quorum_linked and not view.outside
 
         # Any longer, and this node could be elected itself.

@@ -278,6 +278,11 @@ class RaftLoop(NodeContext):
             self._guard(lambda: self.raw.transfer_leader(target))
             self.schedule()
 
+    def cancel_transfer(self) -> None:
+        """End a running transfer as its timeout would. An order to campaign stays valid."""
+        self._guard(self.raft.abort_leader_transfer)
+        self.schedule()
+
     def apply_again_after(self, index: int, replace_state: Callable[[], None]) -> None:
         """Have ``replace_state`` put the state back to ``index``, and apply the log from there."""
         self._guard(lambda: self.raw.apply_again_after(index))

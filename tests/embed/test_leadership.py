@@ -5,6 +5,7 @@ import queue
 import threading
 import time
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
 import pytest
 
@@ -17,6 +18,32 @@ def in_thread(function, *args):
     thread = threading.Thread(target=function, args=args, daemon=True)
     thread.start()
     return thread
+
+
+def consensus_of(cluster, id):
+    return cluster.node(id)._node._access.running().consensus
+
+
+def settled_leader(cluster):
+    cluster.sync()
+    node = consensus_of(cluster, cluster.leader())
+    last_index = node.raft.raft_log.last_index
+    cluster.wait_for(lambda: all(one.matched == last_index() for _, one in node.raft.prs.iter()))
+    return node
+
+
+def hold_messages(monkeypatch, node, is_released):
+    """Delay the Raft messages to a node until the condition holds; its links stay up."""
+    step, ticks, held = node.raw.step, node._ticks, []
+
+    def tick(count):
+        if is_released():
+            node.raw.step, node._ticks = step, ticks
+            for message in held:
+                step(message)
+
+    monkeypatch.setattr(node.raw, "step", held.append)
+    monkeypatch.setattr(node, "_ticks", tick)
 
 
 def test_a_thread_gets_terms_and_resigns(start):
@@ -285,3 +312,55 @@ def test_a_stopping_leader_asks_its_only_successor_twice(start, monkeypatch):
     monkeypatch.setattr(consensus, "hand_over", targets.append)  # As if each transfer timed out.
     cluster.stop(leader)
     assert targets == [3 - leader] * 2
+
+
+def test_a_stopping_leader_that_has_lost_its_quorum_stays_to_vote(start, monkeypatch):
+    cluster = start("log", 2, election_timeout=1.0)  # The successor needs both votes.
+    old = settled_leader(cluster)
+    new = consensus_of(cluster, 3 - old.id)
+    term, hand_over = old.leading_term, old.hand_over
+    monkeypatch.setattr(old, "hand_over", lambda k: (hand_over(k), old.step_down()))
+    hold_messages(monkeypatch, new, lambda: not old.is_leader)
+    cluster.stop(old.id)
+    cluster.wait_for(lambda: new._led_term > term)
+
+
+def test_the_second_offer_is_made_although_the_first_has_ticks_left(start, monkeypatch):
+    cluster, targets = start("log", 2), []
+    raft = settled_leader(cluster).raft
+    monkeypatch.setattr(raft, "tick_heartbeat", raft.bcast_heartbeat)  # A pause loses ticks.
+    monkeypatch.setattr(raft, "_send_timeout_now", targets.append)
+    cluster.stop(raft.id)
+    assert targets == [3 - raft.id] * 2
+
+
+@pytest.mark.parametrize("has_write", [False, True])
+def test_a_node_that_is_elected_while_it_stops_hands_over(start, monkeypatch, has_write):
+    cluster, targets = start("log", 3, election_timeout=1.0), []
+    old = settled_leader(cluster)
+    new = consensus_of(cluster, old.id % 3 + 1)
+    hand_over = new.hand_over
+    monkeypatch.setattr(new, "hand_over", lambda k: (targets.append(k), hand_over(k)))
+    # Its stop begins as a follower that waits for a write, or as a candidate.
+    for id in {new.id} if has_write else {1, 2, 3} - {new.id}:
+        hold_messages(monkeypatch, consensus_of(cluster, id), lambda: new.closing)
+    old.loop.call_soon_threadsafe(old.hand_over, new.id)
+    if has_write:
+        in_thread(cluster.node(new.id).propose, b"x")
+    cluster.wait_for(lambda: len(new.proposals) or new.raft.term > old.raft.term)
+    cluster.stop(new.id)
+    assert targets
+
+
+def test_a_stopping_leader_does_not_wait_for_a_successor_that_has_left(start, monkeypatch):
+    cluster, targets = start("log", 3), []
+    node = settled_leader(cluster)
+    member = cluster.node(node.id)._node._access.running()
+    # The stop ends before the first offer would.
+    monkeypatch.setattr(member, "config", replace(member.config, election_timeout=3600.0))
+    hand_over = node.hand_over
+    monkeypatch.setattr(node, "hand_over", lambda k: (targets and hand_over(k), targets.append(k)))
+    stopping = in_thread(cluster.stop, node.id)
+    cluster.kill(cluster.wait_for(lambda: targets)[0])
+    stopping.join()
+    assert len(set(targets)) == 2
