@@ -7,12 +7,7 @@ import pytest
 import raftd
 from raft.raft_log import RaftLog
 from raftwire import Client, admin
-from tests.embed.test_versions import Shop, Shop2, ignore_connections, refused, versions_of
-from tests.harness.ctl import run_ctl
-
-
-def lead(cluster, id):
-    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", str(id))
+from tests.embed.test_versions import Shop, Shop2, ignore_connections, lead, refused, versions_of
 
 
 def test_a_follower_passes_on_the_details_of_missing_code(start, monkeypatch):

@@ -132,23 +132,32 @@ def test_a_client_leaves_a_member_that_is_cut_off_during_an_upgrade(start):
         assert remote.price() == 10
 
 
+def lead(cluster, id):
+    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", str(id))
+
+
+def upgraded_except_node_2(start, release, leader=1):
+    cluster = start(Shop, 3)
+    for id in (3, 1):
+        cluster.restart(id, release)
+    cluster.sync()
+    lead(cluster, leader)
+    return cluster
+
+
 @pytest.mark.parametrize("leader", [1, 3])
 @pytest.mark.parametrize("way", ["node", "client"])
 def test_a_member_that_takes_itself_for_current_does_not_lower_a_version(
     start, monkeypatch, leader, way
 ):
-    cluster = start(Shop, 3)
-    for id in (3, 1):
-        cluster.restart(id, Shop2)
-    cluster.sync()
-    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", str(leader))
+    cluster = upgraded_except_node_2(start, Shop2, leader)
     with raftd.ObjectClient(cluster.socket(3)) as client, ThreadPoolExecutor() as pool:
         shop = cluster[3] if way == "node" else client.connect(Shop2())
         assert shop.price() == 10
         checked, upgraded, check = threading.Event(), threading.Event(), Versions._lacking
 
-        def freeze(versions, *arguments):
-            lacking = check(versions, *arguments)
+        def freeze(versions, *arguments, **options):
+            lacking = check(versions, *arguments, **options)
             if versions._node.id == 3:
                 checked.set()
                 upgraded.wait(30)
@@ -164,12 +173,8 @@ def test_a_member_that_takes_itself_for_current_does_not_lower_a_version(
 
 
 def test_the_connection_of_a_former_process_does_not_lower_a_version(start, monkeypatch):
-    cluster = start(Shop, 3)
-    for id in (3, 1):
-        cluster.restart(id, Shop2)
-    cluster.sync()
-    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
-    versions = cluster[3]._raftd.state.link.access.running().versions
+    cluster = upgraded_except_node_2(start, Shop2)
+    versions = versions_of(cluster[3])
     cluster.wait_for(lambda: versions.of(2).features)
     ignore_connections(monkeypatch, versions)
     cluster.restart(2, Shop2)
@@ -193,7 +198,7 @@ def ignore_connections(monkeypatch, versions):
 
 def test_the_connection_of_a_rolled_back_process_does_not_lower_a_version(start, monkeypatch):
     cluster = start(Shop2, 3)
-    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    lead(cluster, 1)
     cluster.sync()
     versions = versions_of(cluster[3])
     with monkeypatch.context() as patch:  # The announcement arrives before its record.
@@ -213,7 +218,7 @@ def test_the_connection_of_a_rolled_back_process_does_not_lower_a_version(start,
 
 def test_a_follower_that_has_missed_a_rollback_does_not_stop_that_member(start, monkeypatch):
     cluster = start(Shop2, 3)
-    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    lead(cluster, 1)
     cluster.sync()
     cluster.wait_for(lambda: versions_of(cluster[3]).of(2).features)
     ignore_connections(monkeypatch, versions_of(cluster[3]))
@@ -233,11 +238,7 @@ class Shop3(Shop2, version=3):
 
 
 def test_a_refusal_is_final_if_record_and_announcement_differ_in_something_else(start, monkeypatch):
-    cluster = start(Shop, 3)
-    for id in (3, 1):
-        cluster.restart(id, Shop3)
-    cluster.sync()
-    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    cluster = upgraded_except_node_2(start, Shop3)
     cluster.wait_for(lambda: versions_of(cluster[3]).of(2).features)
     ignore_connections(monkeypatch, versions_of(cluster[3]))
     cluster.restart(2, Shop2)
@@ -255,7 +256,7 @@ def test_a_call_keeps_a_version_that_all_members_have(start, monkeypatch, obstac
     cluster.sync()
     shop, tried, command = cluster.object(2, "shop"), set(), Retries.command
     if obstacle == "argument at the leader":
-        run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+        lead(cluster, 1)
         monkeypatch.setattr(versions_of(shop), "_known_features", dict)
 
     def note(retries, cluster_version):
@@ -301,7 +302,7 @@ def test_a_client_leaves_a_member_that_has_missed_a_new_collection(start):
 
 def test_a_leader_catches_up_before_it_refuses_a_forwarded_call(start, monkeypatch):
     cluster = start(size=3, objects={"shelves": Shelves})
-    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    lead(cluster, 1)
     cluster.sync()
     leader = cluster.object(1, "shelves")._raftd.state.link.access.running().consensus
     checked, lacking = threading.Event(), Versions._lacking
@@ -324,8 +325,8 @@ def test_a_version_is_lowered_if_only_the_leader_refuses_it(start, monkeypatch):
     cluster = start(size=2, objects={"shop": Shop})
     cluster.restart(2, objects={"shop": Shop2})
     cluster.sync()
-    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
-    follower = cluster.object(2, "shop")._raftd.state.link.access.running().versions
+    lead(cluster, 1)
+    follower = versions_of(cluster.object(2, "shop"))
     monkeypatch.setattr(follower, "_known_features", dict)  # It hears of an upgrade first.
     assert cluster.object(2, "shop").price() == 10
 
@@ -379,7 +380,7 @@ def test_a_lagging_member_refuses_only_by_the_announcements_of_the_others(start,
     cluster = start(Shop, 2)
     cluster.restart(2, Shop2)
     cluster.sync()
-    run_ctl("-s", str(cluster.socket(1)), "transfer-leader", "1")
+    lead(cluster, 1)
     monkeypatch.setattr(Sync, "own_lag", lambda _: Lag("waits for a snapshot", True))
     assert cluster[2].price() == 10
     monkeypatch.setattr(Versions, "consider", lambda _: None)
