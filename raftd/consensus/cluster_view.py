@@ -138,7 +138,7 @@ class ClusterView:
         self.sync = Sync(context)
         self.reports: Reports | None = None
         self.comparisons: Comparisons | None = None
-        self.lacking_code: Callable[[], Mapping[int, str]] = dict  # See `raftd.duties.versions`.
+        self.lacking_code: Callable[[], Mapping[int, str]] = dict  # See `CommandChecks`.
         self.is_code_unchecked: Callable[[int], bool] = lambda _: False  # The same.
         self.outvoted_at = 0  # An index at which a majority has contradicted this node; 0: none.
         self.times_outvoted = 0  # Since its start.

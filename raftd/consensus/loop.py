@@ -470,7 +470,7 @@ class RaftLoop(NodeContext):
         self.counters.turns += 1
         proposals = self.proposals
         try:
-            if (proposals.forwards or proposals.waiting.held) and not (
+            if (proposals.forwarded.frames or proposals.waiting.held) and not (
                 self._flushing and self._batch_may_wait()
             ):
                 if self.raft.term != self._led_term:
@@ -598,7 +598,7 @@ class RaftLoop(NodeContext):
         self._guard(lambda: self._durable(mark, seconds))
         if (self._driver.unsynced or self._unheard) and not self._flushing:
             self._guard(self._flush)
-        if self.proposals.forwards or self.proposals.waiting.held:
+        if self.proposals.forwarded.frames or self.proposals.waiting.held:
             self.schedule()
 
     def _durable(self, mark: int, seconds: float) -> None:

@@ -5,19 +5,17 @@ leader's term; `pending.py` says why that makes outcomes definite. Refusals come
 The node that took a proposal answers its client when it applies the entry itself.
 """
 
-from collections import deque
 from collections.abc import Callable, Container, Sequence
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from struct import Struct
 from typing import Final
 
-from raft import DropReason, ProposalDropped
-from raft.eraftpb import Entry
+from raft import ProposalDropped
 from raftd.consensus.admission import CROWD, AdmittedRequests
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import NodeContext
+from raftd.consensus.forwarded import DROP_CODES, PASSING_DROPS, Confirm, ForwardedProposals
 from raftd.consensus.pending import (
     HOLD_ELECTIONS,
     CallbackClient,
@@ -28,25 +26,20 @@ from raftd.consensus.pending import (
     no_such_machine,
     over_limit,
 )
-from raftd.consensus.validate import Reason, valid_forward
 from raftd.state_machine.applier import Applied
 from raftd.telemetry.timing import Durations
 from raftwire.envelope import (
     CONTROL,
-    NAMED,
     PROPOSAL,
     machine_name,
     pack_named,
     pack_origin,
     unpack_origin,
 )
-from raftwire.errors import AdminError, Code, Outcome, in_lines
+from raftwire.errors import AdminError, Code, Outcome
 from raftwire.limits import ENTRIES_PER_FRAME_MAX, MIB
 from raftwire.peer import ControlCommand, PeerFrame
-from raftwire.proto.peer_pb2 import Forward, ForwardRefused
-
-_ORIGIN: Final = Struct(">QQQ")
-"""Node, incarnation and sequence; they follow the kind in an entry's context."""
+from raftwire.proto.peer_pb2 import ForwardRefused
 
 _FORWARD_BYTES_MAX: Final = 4 * MIB
 """Of the commands in one frame; this leaves enough of the frame for their contexts."""
@@ -62,18 +55,6 @@ _DATA: Final = attrgetter("data")
 _SEQUENCE: Final = attrgetter("sequence")
 _NOOP: Final = ControlCommand(noop={}).SerializeToString()
 
-_REFUSALS: Final = {
-    DropReason.TOO_LARGE: Code.TOO_LARGE,
-    DropReason.UNCOMMITTED_LIMIT: Code.OVERLOADED,
-    DropReason.TOO_MANY_READS: Code.OVERLOADED,
-    DropReason.NO_LEADER: Code.NO_LEADER,
-    DropReason.TRANSFERRING: Code.TRANSFER_IN_PROGRESS,
-    DropReason.NOT_MEMBER: Code.NOT_LEADER,
-    DropReason.CONF_PENDING: Code.CONF_PENDING,
-    DropReason.FORWARDING_DISABLED: Code.NOT_LEADER,
-}
-_PASSING: Final = frozenset({DropReason.NO_LEADER, DropReason.TRANSFERRING, DropReason.NOT_MEMBER})
-"""After these refusals of the core a proposal is held for the next leader."""
 _HELD_CODES: Final = frozenset(
     {Code.NO_LEADER.value, Code.NOT_LEADER.value, Code.TRANSFER_IN_PROGRESS.value}
 )
@@ -82,20 +63,6 @@ _HELD_CODES: Final = frozenset(
 
 Check = Callable[[str, bytes], AdminError | None]
 """Returns the refusal of a command for a state machine; None: all members can apply it."""
-
-Confirm = Callable[[AdminError, str, bytes, Client, float], AdminError | None]
-"""Answers a client within so many seconds, after checking a refusal again; or returns an error."""
-
-
-def lacks_error(lacking: dict[int, str], *, in_every_version: bool) -> AdminError:
-    """Return the refusal of a command, given what the code of each member lacks for it."""
-    details = {"reason": "lacks", "members": ",".join(map(str, lacking))}
-    return AdminError(
-        Code.UNSUPPORTED,
-        in_lines(*(f"the code of node {k} lacks {what}" for k, what in lacking.items())),
-        hint="run the new code on every member first",
-        details=details | ({"call_versions": "all"} if in_every_version else {}),
-    )
 
 
 class Proposals(AdmittedRequests):
@@ -115,13 +82,11 @@ class Proposals(AdmittedRequests):
         self._sequence = 0
         self._outdated = 0  # The last sequence number whose checks may no longer hold.
         self.waiting = PendingProposals(HOLD_ELECTIONS * context.config.election_timeout)
-        self.forwards: deque[tuple[int, list[Entry]]] = deque()
+        self.forwarded = ForwardedProposals(context, self)
         self._forward_after = 0.0
         # A held proposal may have a condition, so each must be checked, at most until then.
         self._has_conditions = False
         self._conditions_until = 0.0
-        # Whether a follower's own check of the default machine's commands is not enough.
-        self.may_misjudge: Callable[[int], bool] = lambda peer_id: False
         self.guard("", (), (), lambda machine, data: None, lambda refusal, *_: refusal)
 
     def __len__(self) -> int:
@@ -136,9 +101,11 @@ class Proposals(AdmittedRequests):
     @property
     def batch_is_small(self) -> bool:
         """Whether so little waits for the next turn that appending it later saves work."""
-        return self.waiting.held_bytes < _BATCH_BYTES and len(self.forwards) < _BATCH_FORWARDS
+        return (
+            self.waiting.held_bytes < _BATCH_BYTES and len(self.forwarded.frames) < _BATCH_FORWARDS
+        )
 
-    # --- from clients and followers -----------------------------------------------------------
+    # --- from clients -------------------------------------------------------------------------
 
     def guard(
         self,
@@ -149,8 +116,8 @@ class Proposals(AdmittedRequests):
         confirm: Confirm,
     ) -> None:
         """Set the state machines, and ``check`` for the commands of those in ``checked``."""
-        self._default, self._hosted, self._checked, self._check = default, hosted, checked, check
-        self._confirm = confirm
+        self._default, self.hosted, self._checked, self._check = default, hosted, checked, check
+        self.confirm = confirm
 
     def propose(
         self,
@@ -176,7 +143,7 @@ class Proposals(AdmittedRequests):
             )
         if machine == self._default:
             machine = ""
-        if (machine or "" in self._checked) and (refusal := self._vet(machine, data)) is not None:
+        if (machine or "" in self._checked) and (refusal := self.vet(machine, data)) is not None:
             return refusal
         if self.refusal is not None and self._stays_leader and not self._frees_space(data, machine):
             return self.refusal
@@ -196,8 +163,9 @@ class Proposals(AdmittedRequests):
         self._conditions_until = max(self._conditions_until, proposal.deadline)
         return proposal
 
-    def _vet(self, machine: str, data: bytes) -> AdminError | None:
-        if machine and machine not in self._hosted:
+    def vet(self, machine: str, data: bytes) -> AdminError | None:
+        """Return an error unless all members can apply a command."""
+        if machine and machine not in self.hosted:
             return no_such_machine(machine)
         return self._check(machine, data) if machine in self._checked else None
 
@@ -280,12 +248,6 @@ class Proposals(AdmittedRequests):
         self.waiting.give_back(kept)
         self._fail(withdrawn, error)
 
-    def receive_forward(self, peer_id: int, forward: Forward) -> None:
-        """Take proposals that a follower forwards."""
-        if entries := forward.entries[:]:
-            self.forwards.append((peer_id, entries))
-            self._schedule()
-
     def receive_refusal(self, refused: ForwardRefused) -> None:
         """A leader has refused forwarded proposals: they will not be applied."""
         if refused.incarnation != self._incarnation:
@@ -321,8 +283,7 @@ class Proposals(AdmittedRequests):
 
     def turn(self) -> None:
         """Append or forward the proposals that have arrived since the last turn."""
-        while self.forwards:
-            self._take_forward(*self.forwards.popleft())
+        self.forwarded.turn()
         if self.waiting.held:
             self._send_proposals()
 
@@ -361,11 +322,11 @@ class Proposals(AdmittedRequests):
     def _passes(self, proposal: Proposal) -> bool:
         """As leader, refuse a held proposal unless it passes the checks of a forwarded one."""
         machine, data = machine_name(proposal.context), proposal.data
-        refusal, fail = self._vet(machine, data), partial(self._fail, (proposal,))
+        refusal, fail = self.vet(machine, data), partial(self._fail, (proposal,))
         if refusal is None and self.refusal is not None and not self._frees_space(data, machine):
             refusal = self.refusal
         client, seconds = CallbackClient(fail), proposal.deadline - self._loop.time()
-        if refusal and (error := self._confirm(refusal, machine, data, client, seconds)):
+        if refusal and (error := self.confirm(refusal, machine, data, client, seconds)):
             fail(error)
         return refusal is None
 
@@ -417,16 +378,16 @@ class Proposals(AdmittedRequests):
         try:
             self._raw.propose_batch([(p.context, p.data) for p in proposals])
         except ProposalDropped as error:
-            if len(proposals) > 1 and error.reason not in _PASSING:
+            if len(proposals) > 1 and error.reason not in PASSING_DROPS:
                 # One of them may be too large, or only some of them fit.
                 half = len(proposals) // 2
                 self._append(proposals[:half])
                 self._append(proposals[half:])
                 return
-            if error.reason in _PASSING:
+            if error.reason in PASSING_DROPS:
                 self.waiting.give_back(proposals)
             else:
-                self._fail(proposals, AdminError(_REFUSALS[error.reason], error.message))
+                self._fail(proposals, AdminError(DROP_CODES[error.reason], error.message))
         else:
             self.waiting.sent(proposals, term)
 
@@ -450,105 +411,6 @@ class Proposals(AdmittedRequests):
         self.waiting.sent(proposals, term)
         self._counters.proposals_forwarded += len(proposals)
         return []
-
-    def _take_forward(self, peer_id: int, entries: list[Entry]) -> None:
-        """Append the proposals of one frame; refuse those that this node may not append."""
-        meant = entries[0].term
-        checked = (NAMED, PROPOSAL) if self.may_misjudge(peer_id) else (NAMED,)
-        good: list[tuple[bytes, bytes]] = []
-        for entry in entries:
-            context, data = entry.context, entry.data
-            if entry.term != meant or not valid_forward(context, data, peer_id):
-                self._context.refused(peer_id, Reason.BAD_FORWARD)
-            elif len(data) > self._config.max_entry_bytes:
-                limit = self._config.max_entry_bytes
-                words = f"the proposal has {len(data)} bytes; the limit of the leader is {limit}"
-                details = {"limit": "max_entry_bytes", "value": len(data), "cap": limit}
-                error = AdminError(Code.TOO_LARGE, words, details=details)
-                self._refuse_forward(peer_id, meant, [context], error)
-            elif context[0] not in checked or self._can_apply(peer_id, meant, context, data):
-                good.append((context, data))
-        if not good:
-            return
-        raft = self._raft
-        # A node that is not a member has nothing to propose: a command may administer.
-        if meant != raft.term or not raft.is_leader() or peer_id not in raft.prs.progress:
-            words = f"node {self._id} does not lead in the term the proposal was meant for"
-            contexts = [context for context, _ in good]
-            self._refuse_forward(peer_id, meant, contexts, AdminError(Code.NOT_LEADER, words))
-        elif (
-            self.refusal is None
-            or raft.lead_transferee
-            or (good := self._refuse_writes(peer_id, good, self.refusal))
-        ):
-            self._append_forwarded(peer_id, good)
-
-    def _can_apply(self, peer_id: int, term: int, context: bytes, data: bytes) -> bool:
-        """As leader, refuse a forwarded command unless all members can apply it."""
-        if term != self._raft.term or not self._raft.is_leader():
-            return True  # It is refused for that, and sent to the next leader.
-        machine = machine_name(context)
-        if (refusal := self._vet(machine, data)) is None:
-            return True
-        # The follower may have applied entries that this leader has not.
-        refuse = partial(self._refuse_unsupported, peer_id, term, context)
-        seconds = self._config.election_timeout
-        if error := self._confirm(refusal, machine, data, CallbackClient(refuse), seconds):
-            refuse(error)
-        return False
-
-    def _refuse_unsupported(
-        self, peer_id: int, term: int, context: bytes, error: AdminError
-    ) -> None:
-        """Pass on a confirmed refusal; after any other error the follower forwards again."""
-        if error.code != Code.UNSUPPORTED or error.retryable:
-            error = AdminError(Code.NOT_LEADER, error.message, hint=error.hint)
-        elif (machine := machine_name(context)) and machine not in self._hosted:
-            # The follower has it, so it is not the cluster that lacks it.
-            error = lacks_error({self._id: f"the state machine {machine!r}"}, in_every_version=True)
-        self._refuse_forward(peer_id, term, [context], error)
-
-    def _refuse_writes(
-        self, peer_id: int, items: list[tuple[bytes, bytes]], refusal: AdminError
-    ) -> list[tuple[bytes, bytes]]:
-        """Refuse forwarded proposals, except deletes and the daemon's own; return those."""
-        refused = {
-            context
-            for context, data in items
-            if context[0] != CONTROL and not self._frees_space(data, machine_name(context))
-        }
-        if refused:
-            words = f"on leader {self._id}: {refusal.message}"
-            error = AdminError(refusal.code, words, hint=refusal.hint, details=refusal.details)
-            self._refuse_forward(peer_id, self._raft.term, sorted(refused), error)
-        return [item for item in items if item[0] not in refused]
-
-    def _append_forwarded(self, peer_id: int, items: list[tuple[bytes, bytes]]) -> None:
-        try:
-            self._raw.propose_batch(items)
-        except ProposalDropped as error:
-            if len(items) > 1 and error.reason not in _PASSING:
-                half = len(items) // 2
-                self._append_forwarded(peer_id, items[:half])
-                self._append_forwarded(peer_id, items[half:])
-                return
-            refusal = AdminError(_REFUSALS[error.reason], error.message)
-            self._refuse_forward(peer_id, self._raft.term, [each for each, _ in items], refusal)
-
-    def _refuse_forward(
-        self, peer_id: int, term: int, contexts: list[bytes], error: AdminError
-    ) -> None:
-        frame = PeerFrame()
-        refused = frame.refused
-        refused.code, refused.message, refused.hint = str(error.code), error.message, error.hint
-        refused.retry_after_ms = error.retry_after_ms
-        refused.details.update(error.details)
-        refused.leader, refused.term = self._raft.leader_id, term
-        for context in contexts:
-            _, incarnation, sequence = _ORIGIN.unpack_from(context, 1)
-            refused.incarnation = incarnation
-            refused.sequences.append(sequence)
-        self._network.send_frame(peer_id, frame)
 
     # --- outcomes -----------------------------------------------------------------------------
 

@@ -207,7 +207,9 @@ class Batcher:
             return _not_sent()
         client = CallbackClient(partial(self._answered, entry, slots, member.loop))
         if isinstance(entry, _Single):
-            return member.versions.propose(client, entry.command, entry.key, seconds, self._name)
+            return member.versions.checks.propose(
+                client, entry.command, entry.key, seconds, self._name
+            )
         utf8 = features_at(member.versions.current).utf8_text
         command = batch_command(entry.calls, machine.seen, machine.version, utf8=utf8)
         # A refusal need not be confirmed, since the calls continue alone.

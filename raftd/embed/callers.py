@@ -23,7 +23,12 @@ from raftd.state_machine.hosted import HostedMachine
 
 _log = logging.getLogger("raftd")
 
-_CALLERS_OF_HOOKS: Final = ("raftd.consensus.", "raftd.duties.versions", "raftd.state_machine.")
+_CALLERS_OF_HOOKS: Final = (
+    "raftd.consensus.",
+    "raftd.duties.command_checks",
+    "raftd.duties.member_code",
+    "raftd.state_machine.",
+)
 
 
 def is_called_by_node() -> bool:

@@ -225,7 +225,7 @@ class MemberHandle:
     async def propose(self, command: bytes, key: str, seconds: float, machine: str) -> bytes | None:
         """Return the result of a command; None if it is a repetition whose result was not kept."""
         client, seconds = FutureClient(), min(seconds, REQUEST_TIMEOUT_MS_MAX / 1000)
-        refused = self.running().versions.propose(client, command, key, seconds, machine)
+        refused = self.running().versions.checks.propose(client, command, key, seconds, machine)
         applied: Applied = await client.result(refused)
         if applied.outcome != ApplyOutcome.APPLIED:
             raise refused_by_machine(applied)

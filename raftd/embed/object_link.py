@@ -167,7 +167,7 @@ class NodeLink(ObjectRoute):
     def _initial_commands(self) -> Iterator[bytes | None]:
         versions, last = self.access.running().versions, None
         # Schemas and shapes come first: they say which fields and attributes every member knows.
-        while (command := versions.due(self._name)) not in (None, last):
+        while (command := versions.code.due(self._name)) not in (None, last):
             yield command
             last = command  # It stays due if it was too large.
         for make in (shapes_command, initial_values_command):
@@ -193,7 +193,9 @@ class NodeLink(ObjectRoute):
         self._commands.clear()
 
     async def _correct_keys(self) -> None:
-        for command in key_commands(self._state, self.access.running().versions.entry_bytes_max):
+        for command in key_commands(
+            self._state, self.access.running().versions.code.entry_bytes_max
+        ):
             if command is None:
                 await asyncio.sleep(0)
             else:

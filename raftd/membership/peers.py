@@ -583,7 +583,7 @@ class Peers:
         if self.book.announced(announce, self.loop.time()):
             self._log.info("a node waits to be added", peer=announce.id, addr=announce.addr)
         if announce.HasField("support"):
-            self.versions.waits(announce.id, announce.support)
+            self.versions.checks.waits(announce.id, announce.support)
         if direct:
             self.diagnosis.sightings.announced(announce.id, announce.addr, self.loop.time())
         leader_id = self.node.raft.leader_id

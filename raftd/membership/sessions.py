@@ -7,7 +7,8 @@ from typing import Any, Protocol
 
 from raftd.consensus.loop import RaftLoop
 from raftd.duties.conditions import Conditions
-from raftd.duties.versions import MemberVersion, Versions
+from raftd.duties.member_code import MemberVersion
+from raftd.duties.versions import Versions
 from raftd.membership.contacts import Contacts
 from raftd.membership.peer_requests import Relays
 from raftd.membership.rollback import StrandedRollback
@@ -76,7 +77,7 @@ class PeerSession(Session):
         # By field of `PeerFrame`. A handler returns False for a malformed part.
         self._handlers: dict[str, Callable[[Any], bool | None]] = {
             "messages": partial(peers.node.receive, peer_id),
-            "forward": partial(peers.node.proposals.receive_forward, peer_id),
+            "forward": partial(peers.node.proposals.forwarded.receive, peer_id),
             "refused": self._refused,
             "relay": self._relay,
             "relay_reply": self._relay_reply,

@@ -105,7 +105,9 @@ class Service(Relaying):
         if (refused := self.gate.check(caller.user, request, caller.via)) is not None:
             if refused.details.get("reason") == "cluster_version":
                 again, seconds = self.gate.prefix_refusal, seconds_of(request)
-                refused = self.member.versions.confirm(refused, again, caller, request.id, seconds)
+                refused = self.member.versions.checks.confirm(
+                    refused, again, caller, request.id, seconds
+                )
             if refused is not None:
                 caller.request_failed(request.id, refused)
             return
@@ -305,7 +307,9 @@ class Service(Relaying):
             self._node.counters.proposals_refused += 1
             again, seconds = partial(self._check_again, request), seconds_of(request)
             size = len(data) + len(propose.prerequisite)
-            return self.member.versions.confirm(refused, again, caller, request.id, seconds, size)
+            return self.member.versions.checks.confirm(
+                refused, again, caller, request.id, seconds, size
+            )
         if client is not caller:
             response = Response(id=request.id)
             response.propose.outcome = _SUBMITTED  # type: ignore[assignment]
@@ -316,7 +320,9 @@ class Service(Relaying):
         propose = request.propose
         if propose.prerequisite and (unmet := self._check_prerequisite(request, is_current=True)):
             return unmet
-        return self.member.versions.check(request.state_machine, propose.data, is_current=True)
+        return self.member.versions.checks.check(
+            request.state_machine, propose.data, is_current=True
+        )
 
     def _check_prerequisite(
         self, request: Request, *, is_current: bool = False
@@ -329,7 +335,7 @@ class Service(Relaying):
             return None  # The usual case, for a fraction of the cost of the check.
         if member.applier.sessions.lookup(propose.key.encode()) is not None:
             return None  # A repetition stores nothing, and must get the first result.
-        return member.versions.check(
+        return member.versions.checks.check(
             request.state_machine, propose.prerequisite, is_current=is_current
         )
 

@@ -8,6 +8,7 @@ import pytest
 
 import raftd
 from raftctl.ports import free_port
+from raftd.duties.member_code import MemberCode
 from raftd.duties.versions import Versions
 from raftd.objects.format import classes
 from raftd.objects.format.batch import EMPTY_BATCH, batch_needing
@@ -56,8 +57,8 @@ def test_a_call_with_a_new_field_waits_for_its_schema(start, monkeypatch):
     monkeypatch.setattr(machine, "lacks", lambda *_: "")  # As if all members had the field.
     monkeypatch.setattr(Versions, "_propose_due", lambda _: None)
     due = machine._raftd_next_command([machine.features()])
-    monkeypatch.setattr(Versions, "due", lambda *_: due)
-    refusal = cluster[1]._raftd.state.link.access.running().versions.check
+    monkeypatch.setattr(MemberCode, "due", lambda *_: due)
+    refusal = cluster[1]._raftd.state.link.access.running().versions.checks.check
     command = ObjectCall(raftd.ReplicatedSet.add._raftd_spec, "", [job(4, "me")], {}).command()
     error = refusal("", command)
     assert error.retryable
@@ -75,7 +76,7 @@ def propose_with(client, field, key):
 
 def test_the_fields_of_a_client_are_checked_before_the_node_has_their_schema(start, monkeypatch):
     declare("name")
-    monkeypatch.setattr(Versions, "due", lambda *_: None)
+    monkeypatch.setattr(MemberCode, "due", lambda *_: None)
     client = start(raftd.ReplicatedSet).node(1).client
     propose_with(client, "name", "a")
     assert "lacks Job.tags" in str(refused(propose_with, client, "tags", "b"))
@@ -91,7 +92,7 @@ def test_a_repetition_with_a_new_field_gets_its_result_from_a_member_that_missed
     assert not missing_code(cluster.node(1))
     with Client(cluster.socket(3), cluster.socket(1)) as client:
         assert propose_with(client, "tags", "once").index == first.index
-    assert not cluster[3]._raftd.state.link.access.running().versions.lacking_code()
+    assert not cluster[3]._raftd.state.link.access.running().versions.checks.lacking_code()
 
 
 def test_only_a_prerequisite_of_recorded_fields_goes_unchecked(start):
@@ -209,7 +210,7 @@ def test_a_hook_that_fails_is_blamed_on_the_node_that_has_run_it(start):
     cluster[1].add(1j)
     cluster.sync()
     command = ObjectCall(raftd.ReplicatedSet.add._raftd_spec, "", [2j], {}).command()
-    check = cluster[2]._raftd.state.link.access.running().versions.check
+    check = cluster[2]._raftd.state.link.access.running().versions.checks.check
     error = check("", command.replace(b"2j", b"two"))
     assert error.details["members"] == "2"
     assert error.message.startswith("the code of node 2 lacks a decode= of complex")
@@ -222,7 +223,7 @@ def test_keys_are_corrected_if_a_member_has_delayed_the_first_schemas(start, mon
     cluster.stop(1)
     job = declare(("retries", int, 5))
     with monkeypatch.context() as patch:
-        patch.setattr(Versions, "due", lambda *_: None)  # As while a member lacks the object.
+        patch.setattr(MemberCode, "due", lambda *_: None)  # As while a member lacks the object.
         cluster.restart(1, max_cluster_version=4)
         cluster.wait_for(lambda: cluster[1]._raftd.state.machine.cluster_version == 4)
         cluster.restart(1, max_cluster_version=4)
@@ -238,7 +239,7 @@ def test_so_are_they_if_it_has_delayed_a_later_schema(start, monkeypatch):
     cluster = start(raftd.ReplicatedSet)
     cluster.node(1).ready()
     with monkeypatch.context() as patch:
-        patch.setattr(Versions, "due", lambda *_: None)
+        patch.setattr(MemberCode, "due", lambda *_: None)
         for default in (3, 5):
             cluster.stop(1)
             job = declare(("retries", int, default))

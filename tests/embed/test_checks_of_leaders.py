@@ -15,11 +15,11 @@ def test_a_follower_passes_on_the_details_of_missing_code(start, monkeypatch):
     lead(cluster, 1)
     cluster.sync()
     follower = versions_of(cluster[3])
-    cluster.wait_for(lambda: follower.of(2).features)
+    cluster.wait_for(lambda: follower.code.of(2).features)
     ignore_connections(monkeypatch, follower)
     cluster.restart(2, Shop)
     cluster.sync()
-    monkeypatch.setattr(follower, "_lacking", lambda *_, **__: {})  # Its records lag too.
+    monkeypatch.setattr(follower.checks, "_lacking", lambda *_, **__: {})  # Its records lag too.
     details = {"reason": "lacks", "call_versions": "all", "members": "2"}
     assert refused(cluster[3].bonus).details == details
 
@@ -39,7 +39,7 @@ def test_a_leader_without_an_object_names_itself(start, monkeypatch):
     cluster.restart(2, objects={"shop": Shop, "new": Shop2})
     lead(cluster, 1)
     new = cluster.object(2, "new")
-    monkeypatch.setattr(versions_of(new), "_known_features", dict)
+    monkeypatch.setattr(versions_of(new).code, "features", dict)
     assert refused(new.price).details == {"reason": "lacks", "call_versions": "all", "members": "1"}
 
 
@@ -76,13 +76,14 @@ def test_a_leader_counts_a_rollback_before_it_applies_the_record(start, monkeypa
         cluster.restart(2, Shop)
         cluster.wait_for(lambda: "bonus" not in str(other.features[2]))
         cluster.node(2).close()
-        cluster.wait_for(lambda: versions.of(2).features is None)
+        cluster.wait_for(lambda: versions.code.of(2).features is None)
         pool.submit(lead, cluster, 3)
         cluster.wait_for(lambda: node.is_leader)
         answer = pool.submit(refused, cluster[3].bonus.options(idempotency_key="k", timeout=60))
         cluster.wait_for(
             lambda: (
-                versions._unconfirmed_bytes or "bonus" in str(node.proposals.waiting.pending.copy())
+                versions.checks._unconfirmed_bytes
+                or "bonus" in str(node.proposals.waiting.pending.copy())
             )
         )
     assert answer.result().details["members"] == "2"

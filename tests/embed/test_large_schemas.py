@@ -33,10 +33,10 @@ def test_large_features_are_sent_once_for_each_connection_and_shared(start, monk
     cluster[1].add(1)
     one, two = (cluster[id]._raftd.state.link.access.running() for id in (1, 2))
     heard = []
-    cluster.wait_for(lambda: one.versions.of(2).features and two.versions.of(1).features)
+    cluster.wait_for(lambda: one.versions.code.of(2).features and two.versions.code.of(1).features)
     monkeypatch.setattr(Versions, "heard", lambda *args: heard.append(args))
     two.loop.call_soon_threadsafe(two.peers._send_reports)
     cluster[2].add(2)
     assert not heard
-    own, other = (one.versions.of(id).features["ReplicatedSet"] for id in (1, 2))
+    own, other = (one.versions.code.of(id).features["ReplicatedSet"] for id in (1, 2))
     assert own is other

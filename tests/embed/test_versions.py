@@ -13,6 +13,8 @@ import pytest
 import raftd
 from raftd.consensus.reads import Reads
 from raftd.consensus.sync import Lag, Sync
+from raftd.duties.command_checks import CommandChecks
+from raftd.duties.member_code import MemberCode
 from raftd.duties.versions import Versions
 from raftd.objects.calling.retries import Retries
 from raftd.objects.client import _ClientLink
@@ -154,7 +156,7 @@ def test_a_member_that_takes_itself_for_current_does_not_lower_a_version(
     with raftd.ObjectClient(cluster.socket(3)) as client, ThreadPoolExecutor() as pool:
         shop = cluster[3] if way == "node" else client.connect(Shop2())
         assert shop.price() == 10
-        checked, upgraded, check = threading.Event(), threading.Event(), Versions._lacking
+        checked, upgraded, check = threading.Event(), threading.Event(), CommandChecks._lacking
 
         def freeze(versions, *arguments, **options):
             lacking = check(versions, *arguments, **options)
@@ -163,7 +165,7 @@ def test_a_member_that_takes_itself_for_current_does_not_lower_a_version(
                 upgraded.wait(30)
             return lacking
 
-        monkeypatch.setattr(Versions, "_lacking", freeze)
+        monkeypatch.setattr(CommandChecks, "_lacking", freeze)
         price = pool.submit(shop.price.options(idempotency_key="alone", timeout=60))
         assert checked.wait(30)
         cluster.restart(2, Shop2)
@@ -175,7 +177,7 @@ def test_a_member_that_takes_itself_for_current_does_not_lower_a_version(
 def test_the_connection_of_a_former_process_does_not_lower_a_version(start, monkeypatch):
     cluster = upgraded_except_node_2(start, Shop2)
     versions = versions_of(cluster[3])
-    cluster.wait_for(lambda: versions.of(2).features)
+    cluster.wait_for(lambda: versions.code.of(2).features)
     ignore_connections(monkeypatch, versions)
     cluster.restart(2, Shop2)
     cluster.wait_for(lambda: cluster[1].price() == 12)
@@ -202,13 +204,15 @@ def test_the_connection_of_a_rolled_back_process_does_not_lower_a_version(start,
     cluster.sync()
     versions = versions_of(cluster[3])
     with monkeypatch.context() as patch:  # The announcement arrives before its record.
-        patch.setattr(Versions, "_unrecorded", lambda *_: ())
+        patch.setattr(MemberCode, "unrecorded", lambda *_: ())
         cluster.restart(2, Shop)
-        cluster.wait_for(lambda: (found := versions.of(2).features) and "bonus" not in str(found))
+        cluster.wait_for(
+            lambda: (found := versions.code.of(2).features) and "bonus" not in str(found)
+        )
     ignore_connections(monkeypatch, versions)
     # Its initial values are random; those of most programs are as before the rollback.
     recorded = versions._applier.catalog.features[2]
-    monkeypatch.setattr(Versions, "_own_features", lambda _: recorded)
+    monkeypatch.setattr(MemberCode, "_own_features", lambda _: recorded)
     cluster.restart(2, Shop2)
     cluster.wait_for(lambda: cluster[1].price() == 12)
     with pytest.raises(raftd.AdminError) as caught:
@@ -220,7 +224,7 @@ def test_a_follower_that_has_missed_a_rollback_does_not_stop_that_member(start, 
     cluster = start(Shop2, 3)
     lead(cluster, 1)
     cluster.sync()
-    cluster.wait_for(lambda: versions_of(cluster[3]).of(2).features)
+    cluster.wait_for(lambda: versions_of(cluster[3]).code.of(2).features)
     ignore_connections(monkeypatch, versions_of(cluster[3]))
     cluster.restart(2, Shop)
     cluster.sync()
@@ -239,7 +243,7 @@ class Shop3(Shop2, version=3):
 
 def test_a_refusal_is_final_if_record_and_announcement_differ_in_something_else(start, monkeypatch):
     cluster = upgraded_except_node_2(start, Shop3)
-    cluster.wait_for(lambda: versions_of(cluster[3]).of(2).features)
+    cluster.wait_for(lambda: versions_of(cluster[3]).code.of(2).features)
     ignore_connections(monkeypatch, versions_of(cluster[3]))
     cluster.restart(2, Shop2)
     cluster.wait_for(lambda: cluster[1].price() == 12)
@@ -257,7 +261,7 @@ def test_a_call_keeps_a_version_that_all_members_have(start, monkeypatch, obstac
     shop, tried, command = cluster.object(2, "shop"), set(), Retries.command
     if obstacle == "argument at the leader":
         lead(cluster, 1)
-        monkeypatch.setattr(versions_of(shop), "_known_features", dict)
+        monkeypatch.setattr(versions_of(shop).code, "features", dict)
 
     def note(retries, cluster_version):
         tried.add(retries.version)
@@ -269,7 +273,7 @@ def test_a_call_keeps_a_version_that_all_members_have(start, monkeypatch, obstac
     # An attempt in version 1 would run if the upgrade ended just before it.
     assert (caught.value.code, tried) == ("UNSUPPORTED", {2})
     if obstacle != "cluster version":
-        cluster.wait_for(lambda: 1 in versions_of(cluster.object(1, "shop")).lacking_code())
+        cluster.wait_for(lambda: 1 in versions_of(cluster.object(1, "shop")).checks.lacking_code())
 
 
 def test_a_timeout_too_short_to_confirm_a_refusal_does_not_deny_the_leader(start, monkeypatch):
@@ -305,14 +309,14 @@ def test_a_leader_catches_up_before_it_refuses_a_forwarded_call(start, monkeypat
     lead(cluster, 1)
     cluster.sync()
     leader = cluster.object(1, "shelves")._raftd.state.link.access.running().consensus
-    checked, lacking = threading.Event(), Versions._lacking
+    checked, lacking = threading.Event(), CommandChecks._lacking
 
     def note(versions, *arguments, **options):
         if found := lacking(versions, *arguments, **options):
             checked.set()
         return found
 
-    monkeypatch.setattr(Versions, "_lacking", note)
+    monkeypatch.setattr(CommandChecks, "_lacking", note)
     # The followers commit and apply the entry while the leader waits for its disk.
     monkeypatch.setattr("raftd.consensus.loop.INLINE_SECONDS_MAX", 0)
     monkeypatch.setattr(leader._flusher, "_sync", lambda: checked.wait(30))
@@ -327,7 +331,7 @@ def test_a_version_is_lowered_if_only_the_leader_refuses_it(start, monkeypatch):
     cluster.sync()
     lead(cluster, 1)
     follower = versions_of(cluster.object(2, "shop"))
-    monkeypatch.setattr(follower, "_known_features", dict)  # It hears of an upgrade first.
+    monkeypatch.setattr(follower.code, "features", dict)  # It hears of an upgrade first.
     assert cluster.object(2, "shop").price() == 10
 
 

@@ -112,7 +112,7 @@ class ObjectCommands(Target):
         try:
             lacking = machine.lacks(data, machine.features())
         except Exception:
-            lacking = ""  # As in `Versions.check`: applying refuses what is malformed.
+            lacking = ""  # As in `CommandChecks.check`: applying refuses what is malformed.
         if lacking or member.apply(data).outcome != ApplyOutcome.APPLIED:
             self.refused += 1
         else:

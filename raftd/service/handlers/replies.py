@@ -129,7 +129,7 @@ def _versions(member: Member) -> pb.VersionStatus:
     versions, obstacles = member.versions, member.versions.obstacles()
     return pb.VersionStatus(
         cluster_version=versions.current,
-        cluster_version_max=versions.of(member.consensus.id).supported,
+        cluster_version_max=versions.code.of(member.consensus.id).supported,
         members=[
             pb.MemberVersion(
                 id=node_id,
@@ -138,7 +138,7 @@ def _versions(member: Member) -> pb.VersionStatus:
                 cluster_version_allowed=announced.allowed,
                 obstacle=obstacles.get(node_id, ""),
             )
-            for node_id, announced in versions.members().items()
+            for node_id, announced in versions.code.members().items()
         ],
     )
 

@@ -212,7 +212,7 @@ plant(
     "a leader takes commands, those that administer too, from a node that is no member",
     "outsider",
     (
-        "raftd.consensus.proposals:Proposals._take_forward",
+        "raftd.consensus.forwarded:ForwardedProposals._take_forward",
         " or peer_id not in raft.prs.progress",
         "",
     ),

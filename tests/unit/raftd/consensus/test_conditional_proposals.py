@@ -63,7 +63,7 @@ def test_a_forwarded_proposal_takes_the_expected_index():
     leader.propose(b"mine", expect_index=10)
     forward = Forward()
     forward.entries.add(term=2, context=pack_origin(PROPOSAL, 2, 7, 1), data=b"theirs")
-    leader.proposals.receive_forward(2, forward)
+    leader.proposals.forwarded.receive(2, forward)
     leader.proposals.turn()
     assert leader.log[9:] == [b"theirs"]
     assert leader.refusals() == [Code.PRECONDITION]
