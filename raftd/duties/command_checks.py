@@ -76,7 +76,8 @@ class CommandChecks:
             or self._code.of(peer_id).supported < _CHECKED_FORWARDS_VERSION
         ):
             return False
-        return len({each.get(name) for each in self._code.features().values()}) > 1
+        possible = (*self._code.features().values(), *self._code.unconfirmed().values())
+        return len({each.get(name) for each in possible}) > 1
 
     def propose(
         self, client: Client, command: bytes, key: str, seconds: float, name: str
@@ -95,9 +96,13 @@ class CommandChecks:
             return self._version_refusal(NAMED_MACHINES_VERSION, f"the state machine {name!r}")
         known = {} if hosted.name in BUILT_IN else self._code.features()
         members = [each.get(hosted.name, frozenset()) for each in known.values()]
+        # A follower leaves these to its leader.
+        records = self._code.unconfirmed() if known and self._node.is_leader else {}
         try:
             version = getattr(hosted.machine, "cluster_version_needed", lambda _: 1)(command)
             lacking = self._lacking(hosted, command, known) if known else {}
+            if records and not lacking and (doubtful := self._lacking(hosted, command, records)):
+                return _changing_error(doubtful)
             waits_for = getattr(hosted.machine, "_raftd_unrecorded", lambda *_: "")
             unrecorded = "" if lacking else waits_for(command, members)
         except Exception:
@@ -115,13 +120,12 @@ class CommandChecks:
         known, always = self._code.features(), {}
         with suppress(Exception):  # A hook of the program; the command stays refused.
             always = self._lacking(hosted, command, known, in_every_version=True)
-            lacking = always or lacking
-            if (recorded := self._code.other_records(lacking)) and not self._lacking(
-                hosted, command, recorded, in_every_version=bool(always)
-            ):
-                # The connection of a former process can outlast the record of an upgrade, and a
-                # rollback is announced before it is recorded. So neither can be trusted.
-                return try_again(f"the code of node {min(lacking)} is changing")
+        lacking = always or lacking
+        records = {k: each for k, each in self._code.unconfirmed().items() if k in lacking}
+        if len(records) == len(lacking):
+            with suppress(Exception):
+                if not self._lacking(hosted, command, records, in_every_version=bool(always)):
+                    return _changing_error(lacking)
         lacking = {k: encodable(str(what)) for k, what in lacking.items()}
         blocks_caller = getattr(hosted.machine, "_raftd_blocks_caller", None)
         if is_current and (blocks_caller is None or (always and blocks_caller(command))):
@@ -270,6 +274,11 @@ class CommandChecks:
                 if at > oldest and features == known.get(node_id)
             }
         return {node_id: what for node_id, (what, _, _) in self._lacked.items() if what}
+
+
+def _changing_error(lacking: dict[int, str]) -> AdminError:
+    """Return the refusal of a command on which announcement and record disagree."""
+    return try_again(f"the code of node {min(lacking)} is changing")
 
 
 def try_again(text: str) -> AdminError:

@@ -1,6 +1,6 @@
 """What each member's code supports, by its announcement or by the record in the log."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -50,6 +50,7 @@ class MemberCode:
         # What the leader of that term knows of features, and may not have applied as a record yet.
         self._latest: dict[int, Features] = {}
         self._latest_term = -1
+        self._inherited: set[int] = set()  # The nodes whose announcements are from before it.
         self.own = self._own_features()
 
     @property
@@ -88,6 +89,7 @@ class MemberCode:
 
     def connected(self, peer_id: int, version: MemberVersion) -> bool:
         """Note the announcement of a connected node; return whether it has changed."""
+        self._inherited.discard(peer_id)
         if self._announced.get(peer_id) == version:
             return False
         self._announced[peer_id] = version
@@ -95,16 +97,19 @@ class MemberCode:
 
     def lost(self, peer_id: int) -> None:
         """Forget a node's announcement, since it may reconnect with different code."""
+        is_trusted = self._node.is_leader and peer_id not in self.unconfirmed()
+        self._inherited.discard(peer_id)
         features = self._announced.pop(peer_id, MemberVersion()).features
         has_records = self._applier.settings.cluster_version >= NAMED_MACHINES_VERSION
         is_member = peer_id in self._node.raft.prs.ids()
-        if features is not None and has_records and is_member and self._node.is_leader:
+        if features is not None and has_records and is_member and is_trusted:
             self._latest[peer_id] = features
 
     def update_term(self) -> None:
         """Take over from the former leaders, if this node has just been elected."""
         if self._node.is_leader and self._latest_term != self._node.leading_term:
             self._latest, self._latest_term = self._unapplied_records(), self._node.leading_term
+            self._inherited = set(self._announced)
 
     def _unapplied_records(self) -> dict[int, Features]:
         """Return the features that former leaders have recorded after the applied index."""
@@ -119,31 +124,47 @@ class MemberCode:
                         found[member.id] = features_of(member.machines)
         return found
 
-    def features(self) -> dict[int, Features]:
-        """Return the features of each member, as far as they are known."""
+    def _records(self) -> dict[int, Features]:
         recorded = self._applier.catalog.features
         if self._latest and self._latest_term == self._node.leading_term:
-            recorded = recorded | self._latest
+            return recorded | self._latest
+        return recorded
+
+    def features(self) -> dict[int, Features]:
+        """Return the features of each member, as far as they are known."""
+        recorded = self._records()
         found = {
             node_id: recorded.get(node_id) if member.features is None else member.features
             for node_id, member in self.members().items()
         }
         return {node_id: features for node_id, features in found.items() if features is not None}
 
-    def other_records(self, ids: Collection[int]) -> dict[int, Features]:
-        """Return the recorded features of these members if all may be newer than the announced."""
-        if self._node.is_leader or self._node.id in ids:
-            return {}  # A leader makes the records follow the announcements that it has.
-        recorded, known = self._applier.catalog.features, self.features()
-        differ = all(recorded.get(k) not in (None, known[k]) for k in ids)
-        return {k: recorded[k] for k in ids} if differ else {}
+    def unconfirmed(self) -> dict[int, Features]:
+        """Return the records that differ from an announcement, and may be newer than it.
+
+        The connection of a former process can outlast the record of the next one, and a change is
+        announced before it is recorded. So only a leader knows which is right, once it has heard
+        from that member in its term.
+        """
+        progress = self._node.raft.prs.progress
+        if self._node.is_leader:
+            ids = [k for k in self._inherited if k in progress and not progress[k].matched]
+        else:
+            ids = [k for k in self._announced if k in progress]
+        recorded = self._records()
+        return {
+            k: recorded[k]
+            for k in ids
+            if k in recorded and self.of(k).features not in (None, recorded[k])
+        }
 
     def unrecorded(self) -> Iterable[MemberSupport]:
         """Yield the changed features of as many members as one entry should hold."""
         recorded, total = self._applier.catalog.features, 0
         most = min(FEATURES_BYTES_MAX, self._node.config.max_pending_bytes)
+        unconfirmed = self.unconfirmed()
         for node_id, features in self.features().items():
-            if not (features or self.own or node_id in recorded):
+            if node_id in unconfirmed or not (features or self.own or node_id in recorded):
                 continue
             if features != recorded.get(node_id):
                 size = _size(features)

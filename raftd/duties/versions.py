@@ -175,7 +175,7 @@ class Versions:
             self.checks.install()
         if not self._changed or self._in_flight or not self._node.is_leader:
             return
-        self._changed = False
+        self._changed = bool(self.code.unconfirmed())
         members, command = self.code.members(), ControlCommand()
         version = min((member.allowed for member in members.values()), default=0)
         if version > self.current:

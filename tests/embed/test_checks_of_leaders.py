@@ -7,7 +7,15 @@ import pytest
 import raftd
 from raft.raft_log import RaftLog
 from raftwire import Client, admin
-from tests.embed.test_versions import Shop, Shop2, ignore_connections, lead, refused, versions_of
+from tests.embed.test_versions import (
+    Shop,
+    Shop2,
+    ignore_connections,
+    lead,
+    refused,
+    upgraded_except_node_2,
+    versions_of,
+)
 
 
 def test_a_follower_passes_on_the_details_of_missing_code(start, monkeypatch):
@@ -87,3 +95,43 @@ def test_a_leader_counts_a_rollback_before_it_applies_the_record(start, monkeypa
             )
         )
     assert answer.result().details["members"] == "2"
+
+
+@pytest.mark.parametrize(
+    ("former", "present", "price"), [(Shop2, Shop, 10), (Shop, Shop2, 12)], ids=["back", "up"]
+)
+def test_a_new_leader_doubts_the_connection_of_a_former_process(
+    start, monkeypatch, former, present, price
+):
+    cluster = start(Shop2, 3) if former is Shop2 else upgraded_except_node_2(start, Shop2)
+    lead(cluster, 1)
+    cluster.sync()
+    versions = versions_of(cluster[3])
+    cluster.wait_for(lambda: versions.code.of(2).features)
+    ignore_connections(monkeypatch, versions)
+    cluster.restart(2, present)
+    records = versions._applier.catalog
+    cluster.wait_for(lambda: ("bonus" in str(records.features[2])) == (present is Shop2))
+    cluster.stop(2)
+    lead(cluster, 3)
+    assert cluster[3].pay(1) == cluster[1].pay(0)
+    with pytest.raises(raftd.AdminError) as caught:
+        cluster[3].price.options(timeout=0.3)()
+    assert caught.value.retryable
+    monkeypatch.undo()
+    versions._node.loop.call_soon_threadsafe(versions.lost, 2)
+    assert cluster[3].price() == cluster[1].price() == price
+
+
+def test_a_new_leader_records_the_announcement_of_a_member_that_answers(start, monkeypatch):
+    cluster = start(Shop2, 3)
+    lead(cluster, 1)
+    cluster.sync()
+    versions = versions_of(cluster[3])
+    monkeypatch.setattr(versions_of(cluster[1]).code, "unrecorded", tuple)
+    cluster.restart(2, Shop)
+    cluster.wait_for(lambda: (found := versions.code.of(2).features) and "bonus" not in str(found))
+    ignore_connections(monkeypatch, versions)  # A large announcement is not repeated.
+    lead(cluster, 3)
+    assert cluster[3].price() == 10
+    cluster.wait_for(lambda: "bonus" not in str(versions._applier.catalog.features[2]))
