@@ -101,9 +101,11 @@ class OperatorRun(HandicappedRun):
         self.tell("done" if done else f"not done: {answer.error}")
         world.checker.count(f"command_{'done' if done else getattr(answer.error, 'code', 'lost')}")
         if not (disturbed or unreported or self.forced):
-            changed = command.kind != Change.ABORT and self._conf.quorums() != before.quorums()
+            has_new_voters = self._conf.quorums() != before.quorums()
+            changed = has_new_voters or self._conf.members() != before.members()
             # `begin` keeps the old voters, so it cannot give back a service that they had lost.
-            if done and changed and (served or not self._conf.joint):
+            must_serve = served or (has_new_voters and not self._conf.joint)
+            if done and changed and must_serve and command.kind != Change.ABORT:
                 self._check_done(answer.response.member_change)
             elif served:
                 self.require_service("change_serves", 2, "after the command, but one did before")
