@@ -336,7 +336,8 @@ class Membership:
         voters, present = target.voters_after(request), frozenset(before.voters)
         # What the reply promises must not rest on a member that has just frozen.
         if not request.unsafe:
-            facts = await self._roll_call(voters | present, deadline)
+            end = _roll_call_end(deadline, present, target.voters)
+            facts = await self._roll_call(voters | present, end)
             missing = {**facts.missing, **unreachable.reasons}
             judge_change(reply, request, target, replace(facts, missing=missing))
         silent = {k: why for k, why in unreachable.reasons.items() if k not in voters}
@@ -441,7 +442,8 @@ class Membership:
             )
         reply.index = await self.planned.record(_plan_of(request), _seconds_left(deadline))
         if not request.unsafe:
-            facts = await self._roll_call(voters | {*before.voters_outgoing}, deadline)
+            old = frozenset(before.voters_outgoing)
+            facts = await self._roll_call(voters | old, _roll_call_end(deadline, old, voters))
             judge_outcome(reply, facts, voters)
         return reply
 
@@ -472,6 +474,14 @@ def _plan_of(request: MemberChangeRequest) -> MemberChangeRequest:
     plan.DiscardUnknownFields()  # Another version of protobuf may refuse them.
     plan.repeats_after = 0
     return plan
+
+
+def _roll_call_end(deadline: float, old: frozenset[int], new: frozenset[int]) -> float:
+    """Return the deadline of the roll call for a reply.
+
+    Steps that keep the voters need no roll call, so it must leave them time to finish.
+    """
+    return deadline - _seconds_left(deadline) / 2 if old == new else deadline
 
 
 def _seconds_left(deadline: float) -> float:

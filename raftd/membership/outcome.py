@@ -87,11 +87,12 @@ class Outcomes:
             if not self._shows_success(request, reply, now):
                 self._require_removed_by(reply, now)
             self.with_current_state(reply)
+        if request.kind in (Kind.ABORT, Kind.SET_ADDR):
+            return
         # Otherwise the reply is about voters that nobody has waited for.
         if not request.unsafe and (request.wait or request.kind != Kind.ADD):
             self._judge_again(reply, recorded_at, view)
-        if request.kind not in (Kind.ABORT, Kind.SET_ADDR):
-            await self.until_final(reply, deadline)
+        await self.until_final(reply, deadline)
 
     async def _latest_configuration(self, deadline: float) -> ConfState:
         """Return the configuration to answer by; AdminError if it predates this node's removal.
@@ -307,9 +308,8 @@ class Outcomes:
     def _judge_again(self, reply: MemberChangeReply, recorded_at: float, view: _LastView) -> None:
         """Update what the new voters tolerate: members may have failed or recovered meanwhile."""
         node, before, voters = self._node, reply.before, {*reply.after.voters}
-        same_voters = voters == {*(before.voters_outgoing or before.voters)}
         facts = view.facts if node.cluster.outside else node.cluster.facts()
-        if same_voters or facts is None or not reply.HasField("quorum_after"):
+        if facts is None or not reply.HasField("quorum_after"):
             return
         # The leader has just seen the new voters answer. Their reports may not be here yet.
         new = voters - {*before.voters} - facts.missing.keys() - facts.refusals.keys()
@@ -322,6 +322,10 @@ class Outcomes:
         )
         judge_outcome(again, replace(facts, unreached=unreached), voters, new)
         noticed = node.loop.time() > recorded_at + _NOTICE_SECONDS
+        same_voters = voters == {*(before.voters_outgoing or before.voters)}
+        has_lost_voter = again.quorum_after.reachable < reply.quorum_after.reachable
+        if same_voters and not (noticed or has_lost_voter):
+            return  # The roll call has just tested them, and a new learner may lack their reports.
         if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
             reply.warnings[:] = [
                 *dispute_warnings(reply),
