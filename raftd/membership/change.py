@@ -336,7 +336,7 @@ class Membership:
         voters, present = target.voters_after(request), frozenset(before.voters)
         # What the reply promises must not rest on a member that has just frozen.
         if not request.unsafe:
-            end = _roll_call_end(deadline, present, target.voters)
+            end = _roll_call_end(deadline, present, voters if request.wait else target.voters)
             facts = await self._roll_call(voters | present, end)
             missing = {**facts.missing, **unreachable.reasons}
             judge_change(reply, request, target, replace(facts, missing=missing))
