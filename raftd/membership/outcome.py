@@ -18,6 +18,7 @@ from raftd.consensus.pending import FutureClient
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.membership.addresses import AddressBook
 from raftd.membership.endings import endings_after, may_be_finalized_after
+from raftd.membership.findings import convert_released_warnings, with_findings
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import not_joint
 from raftd.membership.preview import (
@@ -37,6 +38,9 @@ from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 _NOTICE_SECONDS: Final = REPORT_SECONDS + 1.0
 """After this time, every member has noticed the absences that the leader's roll call found."""
 
+_CONNECTED_SECONDS: Final = LINGER_SECONDS / 2
+"""For this time after a step, a node that leaves cannot have lost a link through its removal."""
+
 
 class _LastView:
     """The facts at the last step of a change that a node saw as a member.
@@ -46,15 +50,29 @@ class _LastView:
 
     def __init__(self, node: RaftLoop) -> None:
         self._node = node
-        self._step = (0, 0)
+        self._step = (0, 0, 0)
+        self._step_at = self._called_at = node.loop.time()
         self.facts: Facts | None = None
+        self.taken_at = 0.0
 
     def update(self) -> None:
-        """Take the facts if Begin was applied, or Finalize has arrived, since the last call."""
+        """Take the facts at Begin, at Finalize, under a new leader, and at a failure soon after."""
         node, raft = self._node, self._node.raft
-        step = (raft.prs.config_index, len(raft.membership_log))
-        if step != self._step and raft.prs.is_in_membership_change() and not node.cluster.outside:
-            self._step, self.facts = step, node.cluster.facts()
+        now = node.loop.time()
+        previous_call, self._called_at = self._called_at, now
+        if node.cluster.outside or not raft.prs.is_in_membership_change():
+            return
+        term = raft.term if raft.leader_id else self._step[2]
+        step = (raft.prs.config_index, len(raft.membership_log), term)
+        if self.facts is None or step != self._step:
+            # The arrival of an entry causes no call, so the step may be that old.
+            self._step, self._step_at = step, previous_call
+        elif (
+            now > self._step_at + _CONNECTED_SECONDS
+            or node.cluster.missing().keys() <= self.facts.missing.keys()
+        ):
+            return
+        self.facts, self.taken_at = node.cluster.facts(), now
 
 
 class Outcomes:
@@ -73,6 +91,7 @@ class Outcomes:
     ) -> None:
         """Wait for a recorded change to complete, and update ``reply``; or raise AdminError."""
         recorded_at, view = self._node.loop.time(), _LastView(self._node)
+        convert_released_warnings(request, reply)
         if request.kind == Kind.FINALIZE:
             await self.until_ended(reply, deadline, view)
         elif request.kind == Kind.SET_ADDR:
@@ -320,8 +339,10 @@ class Outcomes:
             lacking_code=reply.lacking_code,
             unchecked_code=reply.unchecked_code,
         )
-        judge_outcome(again, replace(facts, unreached=unreached), voters, new)
-        noticed = node.loop.time() > recorded_at + _NOTICE_SECONDS
+        facts = replace(facts, unreached=unreached)
+        taken_at = view.taken_at if node.cluster.outside else node.loop.time()
+        noticed = taken_at > recorded_at + _NOTICE_SECONDS
+        judge_outcome(again, facts if noticed else with_findings(facts, reply), voters, new)
         same_voters = voters == {*(before.voters_outgoing or before.voters)}
         has_lost_voter = again.quorum_after.reachable < reply.quorum_after.reachable
         if same_voters and not (noticed or has_lost_voter):
@@ -333,6 +354,8 @@ class Outcomes:
                 *learner_warnings(reply),
             ]
             reply.quorum_after.CopyFrom(again.quorum_after)
+            del reply.voter_problems[:]
+            reply.voter_problems.extend(again.voter_problems)
 
 
 def _removes(reply: MemberChangeReply, node_id: int) -> bool:

@@ -7,6 +7,7 @@ from raft import majority
 from raft.eraftpb import ConfState
 from raftd.consensus.facts import Facts
 from raftd.consensus.tolerance import assess
+from raftd.membership.findings import record_findings
 from raftd.membership.reach import unreachable_lines
 from raftwire.proto.admin_pb2 import Configuration, MemberChangeReply, Quorum
 
@@ -52,6 +53,7 @@ def judge_outcome(
 ) -> None:
     """Put into ``reply`` what the new ``voters`` tolerate, and the warnings about them."""
     reply.quorum_after.CopyFrom(quorum_of(facts, voters, awaited))
+    record_findings(reply, facts, voters - awaited)
     if facts.differing and _removes_or_demotes(reply):
         reply.disputed = True  # Never reset: a removal erases the evidence.
     reply.warnings[:] = dispute_warnings(reply)

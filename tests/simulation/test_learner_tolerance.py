@@ -70,3 +70,107 @@ def test_a_new_learner_without_reports_trusts_the_roll_call(cluster, monkeypatch
     monkeypatch.setattr(view, "facts", lambda: replace(facts(), lagging=unknown))
     reply = done(run, 4, kind=Change.ADD_LEARNER, id=5, addr="host5")
     assert (reply.quorum_after.tolerance, reply.warnings) == (1, [])
+
+
+def test_an_add_that_waits_for_the_promotion_has_the_whole_roll_call(cluster):
+    run = cluster()
+    run.freeze(2)
+    answer = ask(run.world, 1, 1.5, member_change=Change(**{**ADD, "kind": Change.ADD}, wait=True))
+    run.wait(850.0)
+    run.revive(2)
+    assert run.wait(1000.0, answer.has_come)
+    assert answer.response.member_change.quorum_after.in_sync == 4
+
+
+def answer_as_0_3_0(run, monkeypatch):
+    """Make the leader's replies lack the fields that 0.3.0 does not have."""
+    membership = run.world.nodes[1].membership
+    record = membership.record
+
+    async def without_new_fields(*args):
+        reply = await record(*args)
+        for field in reply.DESCRIPTOR.fields:
+            if field.number >= reply.SILENT_LEARNERS_FIELD_NUMBER:
+                reply.ClearField(field.name)
+        return reply
+
+    monkeypatch.setattr(membership, "record", without_new_fields)
+
+
+def kill_after_roll_call(run, at, victim, command):
+    """Return the reply to a command, between whose roll call and steps a node is killed."""
+    with run.world.nodes[1].planned.holding():
+        answer = ask(run.world, at, 1.8, member_change=Change(**command))
+        run.wait(1200.0)
+        run.kill(victim)
+    assert run.wait(1000.0, answer.has_come)
+    assert answer.error is None
+    return answer.response.member_change
+
+
+def warned_of(reply):
+    return [int(text.split()[1]) for text in reply.warnings if text.startswith("node ")]
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize("fault", ["freeze", "cut"])
+def test_a_later_failure_adds_to_the_findings_of_the_leader(cluster, monkeypatch, fault, is_old):
+    run = cluster(5)
+    if is_old:
+        answer_as_0_3_0(run, monkeypatch)
+    run.kill(6)
+    run.wait(100.0)
+    if fault == "freeze":
+        run.freeze(5)
+    else:
+        run.sever({(4, 5), (5, 4)})
+    reply = kill_after_roll_call(run, 3, 2, {**ADD, "id": 6, "addr": "host6"})
+    assert (reply.quorum_after.in_sync, warned_of(reply)) == (3, [2, 5, 6])
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize("at", [4, 5])
+def test_a_broken_link_costs_one_voter_at_either_end(cluster, monkeypatch, at, is_old):
+    run = cluster(5)
+    if is_old:
+        answer_as_0_3_0(run, monkeypatch)
+    run.sever({(4, 5), (5, 4)})
+    run.wait(5000.0)
+    assert done(run, at, **{**ADD, "id": 6, "addr": "host6"}).quorum_after.in_sync == 4
+
+
+def leave(run):
+    """Have node 4 remove itself, and return the pending answer once it has the Finalize."""
+    answer = ask(run.world, 4, 20.0, member_change=Change(kind=Change.REMOVE, id=4))
+    assert run.wait(3000.0, lambda: run.world.nodes[4].consensus.unapplied("FINALIZE"))
+    run.wait(20.0)
+    return answer
+
+
+@pytest.mark.parametrize("voters", [3, 4], ids=["learner", "voter"])
+@pytest.mark.parametrize("victim", [1, 2])
+def test_a_node_that_leaves_notices_a_failure_during_finalize(cluster, voters, victim):
+    run = cluster(voters, delay_ms=40.0)
+    if voters == 3:
+        done(run, 1, **ADD)
+        run.wait(1500.0)
+    answer = leave(run)
+    run.kill(victim)
+    assert run.wait(15_000.0, answer.has_come)
+    reply = answer.response.member_change
+    assert (reply.quorum_after.in_sync, warned_of(reply)) == (2, [victim])
+
+
+def test_an_early_view_does_not_replace_the_roll_call_after_a_long_wait(cluster):
+    run = cluster(delay_ms=40.0)
+    done(run, 1, **ADD)
+    run.wait(1500.0)
+    run.freeze(2)
+    answer = leave(run)
+    run.world.perform(4, lambda node: node.consensus.wake())  # It takes its view now.
+    run.wait(5.0)
+    run.freeze(4)
+    run.wait(5000.0)
+    run.revive(4)
+    assert run.wait(10_000.0, answer.has_come)
+    assert answer.response.member_change.quorum_after.tolerance == 0

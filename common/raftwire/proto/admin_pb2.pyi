@@ -1145,8 +1145,20 @@ class Quorum(_message.Message):
     in_sync: int
     def __init__(self, voters: _Optional[int] = ..., needed: _Optional[int] = ..., reachable: _Optional[int] = ..., tolerance: _Optional[int] = ..., in_sync: _Optional[int] = ...) -> None: ...
 
+class VoterProblem(_message.Message):
+    __slots__ = ("id", "unreachable", "reason", "no_link_with")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    UNREACHABLE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    NO_LINK_WITH_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    unreachable: bool
+    reason: str
+    no_link_with: int
+    def __init__(self, id: _Optional[int] = ..., unreachable: _Optional[bool] = ..., reason: _Optional[str] = ..., no_link_with: _Optional[int] = ...) -> None: ...
+
 class MemberChangeReply(_message.Message):
-    __slots__ = ("index", "term", "phase", "before", "after", "quorum_before", "quorum_after", "leader_leaves", "warnings", "dry_run", "took_ms", "addrs", "unchanged", "started", "silent_learners", "disputed", "lacking_code", "unchecked_code")
+    __slots__ = ("index", "term", "phase", "before", "after", "quorum_before", "quorum_after", "leader_leaves", "warnings", "dry_run", "took_ms", "addrs", "unchanged", "started", "silent_learners", "disputed", "lacking_code", "unchecked_code", "voter_problems")
     class AddrsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1186,6 +1198,7 @@ class MemberChangeReply(_message.Message):
     DISPUTED_FIELD_NUMBER: _ClassVar[int]
     LACKING_CODE_FIELD_NUMBER: _ClassVar[int]
     UNCHECKED_CODE_FIELD_NUMBER: _ClassVar[int]
+    VOTER_PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     index: int
     term: int
     phase: str
@@ -1204,7 +1217,8 @@ class MemberChangeReply(_message.Message):
     disputed: bool
     lacking_code: _containers.ScalarMap[int, str]
     unchecked_code: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., phase: _Optional[str] = ..., before: _Optional[_Union[Configuration, _Mapping]] = ..., after: _Optional[_Union[Configuration, _Mapping]] = ..., quorum_before: _Optional[_Union[Quorum, _Mapping]] = ..., quorum_after: _Optional[_Union[Quorum, _Mapping]] = ..., leader_leaves: _Optional[bool] = ..., warnings: _Optional[_Iterable[str]] = ..., dry_run: _Optional[bool] = ..., took_ms: _Optional[int] = ..., addrs: _Optional[_Mapping[int, str]] = ..., unchanged: _Optional[bool] = ..., started: _Optional[bool] = ..., silent_learners: _Optional[_Mapping[int, str]] = ..., disputed: _Optional[bool] = ..., lacking_code: _Optional[_Mapping[int, str]] = ..., unchecked_code: _Optional[_Iterable[int]] = ...) -> None: ...
+    voter_problems: _containers.RepeatedCompositeFieldContainer[VoterProblem]
+    def __init__(self, index: _Optional[int] = ..., term: _Optional[int] = ..., phase: _Optional[str] = ..., before: _Optional[_Union[Configuration, _Mapping]] = ..., after: _Optional[_Union[Configuration, _Mapping]] = ..., quorum_before: _Optional[_Union[Quorum, _Mapping]] = ..., quorum_after: _Optional[_Union[Quorum, _Mapping]] = ..., leader_leaves: _Optional[bool] = ..., warnings: _Optional[_Iterable[str]] = ..., dry_run: _Optional[bool] = ..., took_ms: _Optional[int] = ..., addrs: _Optional[_Mapping[int, str]] = ..., unchanged: _Optional[bool] = ..., started: _Optional[bool] = ..., silent_learners: _Optional[_Mapping[int, str]] = ..., disputed: _Optional[bool] = ..., lacking_code: _Optional[_Mapping[int, str]] = ..., unchecked_code: _Optional[_Iterable[int]] = ..., voter_problems: _Optional[_Iterable[_Union[VoterProblem, _Mapping]]] = ...) -> None: ...
 
 class MemberStatusRequest(_message.Message):
     __slots__ = ()
