@@ -4,7 +4,8 @@
     After ABORTED the voters are the old ones, and no step of that change is taken.
 ``abort_refused``
     An abort is refused only if the change has ended, or its Finalize is in some log. While a
-    majority of the old voters runs, one abort is enough.
+    majority of the old voters runs, one abort is enough. Only a single old voter with an
+    incomplete log may refuse because of a longer one; following its advice must then be enough.
 ``done_final``
     After DONE the removed nodes may be deleted at once. The others then survive the loss of a
     minority and a power cut, and serve again by themselves.
@@ -14,12 +15,14 @@ These need a command that runs alone. `tests.simulation.operating.answers` check
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from itertools import cycle
 from typing import NamedTuple
 
 from raft import majority
 from raftd.storage.entry_text import change_in_words
+from raftd.storage.incomplete import SIDE_INCOMPLETE
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.harness.checkers import FINALIZE, Conf, read_change
@@ -362,9 +365,28 @@ class Operator(Mechanism):
         answer = run.request(node_id, 30 * run.election_ms / 1000, member_change=abort)
         flags = " --campaign" * abort.campaign
         run.tell(f"abort{flags} at node {node_id}: {answer.error or 'done'}")
+        if conf.voters == {node_id} and self._names_longer_log(answer.error, node_id, gone):
+            run.tell(f"remove incomplete.json at node {node_id}, and abort again")
+            run.kill(node_id)
+            world.nodes[node_id].kv.side_delete(SIDE_INCOMPLETE)
+            world.start(node_id)
+            answer = run.request(node_id, 30 * run.election_ms / 1000, member_change=abort)
         if answer.response is None and self._conf().joint and not self._finalize_is_in_a_log():
             raise run.violation("abort_refused", "all old voters run, but the abort fails")
         world.checker.count("drill_of_abort")
+
+    def _names_longer_log(self, error, node_id, gone):
+        """Return whether a refusal rightly says that a dead node may have the only copy."""
+        nodes = self.world.nodes
+        if error is None or not nodes[node_id].marked or "remove incomplete.json" not in error.hint:
+            return False
+
+        def end(node):
+            return node.raft.raft_log.last_term(), node.raft.raft_log.last_index()
+
+        named = {*map(int, re.findall(r"\d+", error.message.partition("only copy")[2]))}
+        longer = {k for k in named & gone if end(nodes[k]) > end(nodes[node_id])}
+        return bool(named) and named == longer
 
     # -- Changes that are done -----------------------------------------------------------------
 
