@@ -43,6 +43,9 @@ PASSING_DROPS: Final = frozenset(
 )
 """After these refusals of the core a proposal is held for the next leader."""
 
+CODE_CHANGING: Final = "code_changing"
+"""The reason of a refusal that lasts until it is known which code a member runs."""
+
 Confirm = Callable[[AdminError, str, bytes, Client, float], AdminError | None]
 """Answers a client within so many seconds, after checking a refusal again; or returns an error."""
 
@@ -56,6 +59,12 @@ def lacks_error(lacking: dict[int, str], *, in_every_version: bool) -> AdminErro
         hint="run the new code on every member first",
         details=details | ({"call_versions": "all"} if in_every_version else {}),
     )
+
+
+def changing_error(message: str) -> AdminError:
+    """Return the refusal of a command on which a member's announcement and record disagree."""
+    details = {"reason": CODE_CHANGING}
+    return AdminError(Code.UNSUPPORTED, message, hint="try again", retryable=True, details=details)
 
 
 class Guard(Protocol):
@@ -138,9 +147,11 @@ class ForwardedProposals:
     def _refuse_unsupported(
         self, peer_id: int, term: int, context: bytes, error: AdminError
     ) -> None:
-        """Pass on a confirmed refusal; after any other error the follower forwards again."""
+        """Pass on a refusal; as NOT_LEADER unless it is final, since 0.3.0 retries only then."""
         if error.code != Code.UNSUPPORTED or error.retryable:
-            error = AdminError(Code.NOT_LEADER, error.message, hint=error.hint)
+            error = AdminError(
+                Code.NOT_LEADER, error.message, hint=error.hint, details=error.details
+            )
         elif (machine := machine_name(context)) and machine not in self._guard.hosted:
             # The follower has it, so it is not the cluster that lacks it.
             error = lacks_error({self._id: f"the state machine {machine!r}"}, in_every_version=True)

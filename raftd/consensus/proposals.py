@@ -15,7 +15,14 @@ from raft import ProposalDropped
 from raftd.consensus.admission import CROWD, AdmittedRequests
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import NodeContext
-from raftd.consensus.forwarded import DROP_CODES, PASSING_DROPS, Confirm, ForwardedProposals
+from raftd.consensus.forwarded import (
+    CODE_CHANGING,
+    DROP_CODES,
+    PASSING_DROPS,
+    Confirm,
+    ForwardedProposals,
+    changing_error,
+)
 from raftd.consensus.pending import (
     HOLD_ELECTIONS,
     CallbackClient,
@@ -258,6 +265,10 @@ class Proposals(AdmittedRequests):
             if proposal is None or proposal.term != refused.term:
                 continue  # It was sent to a later leader since, which may append it.
             del self.waiting.pending[sequence]
+            if refused.details.get("reason") == CODE_CHANGING:
+                # It may last, and holding this proposal would delay all others.
+                self._fail((proposal,), changing_error(refused.message))
+                continue
             if refused.code in _HELD_CODES:
                 again.append(proposal)
                 continue

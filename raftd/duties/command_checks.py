@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from raftd.consensus.forwarded import lacks_error
+from raftd.consensus.forwarded import changing_error, lacks_error
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.pending import CallbackClient, Client, over_limit
 from raftd.duties.member_code import MemberCode
@@ -277,8 +277,7 @@ class CommandChecks:
 
 
 def _changing_error(lacking: dict[int, str]) -> AdminError:
-    """Return the refusal of a command on which announcement and record disagree."""
-    return try_again(f"the code of node {min(lacking)} is changing")
+    return changing_error(f"the code of node {min(lacking)} is changing")
 
 
 def try_again(text: str) -> AdminError:

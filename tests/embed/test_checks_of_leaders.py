@@ -118,6 +118,11 @@ def test_a_new_leader_doubts_the_connection_of_a_former_process(
     with pytest.raises(raftd.AdminError) as caught:
         cluster[3].price.options(timeout=0.3)()
     assert caught.value.retryable
+    if present is Shop2:  # The follower knows of no obstacle, so it forwards the call.
+        with Client(cluster.socket(1), retries=False) as client:
+            with pytest.raises(raftd.AdminError, match="node 2 is changing") as caught:
+                client.propose(b'["bonus",[],{},[]]')
+            assert (caught.value.code, caught.value.retryable) == ("UNSUPPORTED", True)
     monkeypatch.undo()
     versions._node.loop.call_soon_threadsafe(versions.lost, 2)
     assert cluster[3].price() == cluster[1].price() == price
