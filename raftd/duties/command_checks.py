@@ -76,8 +76,7 @@ class CommandChecks:
             or self._code.of(peer_id).supported < _CHECKED_FORWARDS_VERSION
         ):
             return False
-        possible = (*self._code.features().values(), *self._code.unconfirmed().values())
-        return len({each.get(name) for each in possible}) > 1
+        return len({each.get(name) for each in self._code.possible()}) > 1
 
     def propose(
         self, client: Client, command: bytes, key: str, seconds: float, name: str
@@ -95,9 +94,10 @@ class CommandChecks:
         if hosted is not self._applier.default and self._version < NAMED_MACHINES_VERSION:
             return self._version_refusal(NAMED_MACHINES_VERSION, f"the state machine {name!r}")
         known = {} if hosted.name in BUILT_IN else self._code.features()
-        members = [each.get(hosted.name, frozenset()) for each in known.values()]
         # A follower leaves these to its leader.
         records = self._code.unconfirmed() if known and self._node.is_leader else {}
+        possible = (*known.values(), *records.values())
+        members = [each.get(hosted.name, frozenset()) for each in possible]
         try:
             version = getattr(hosted.machine, "cluster_version_needed", lambda _: 1)(command)
             lacking = self._lacking(hosted, command, known) if known else {}

@@ -97,7 +97,8 @@ class MemberCode:
 
     def lost(self, peer_id: int) -> None:
         """Forget a node's announcement, since it may reconnect with different code."""
-        is_trusted = self._node.is_leader and peer_id not in self.unconfirmed()
+        # Even if it equals the record: a later one may not be applied yet.
+        is_trusted = self._node.is_leader and peer_id not in self._doubted_records()
         self._inherited.discard(peer_id)
         features = self._announced.pop(peer_id, MemberVersion()).features
         has_records = self._applier.settings.cluster_version >= NAMED_MACHINES_VERSION
@@ -146,17 +147,23 @@ class MemberCode:
         announced before it is recorded. So only a leader knows which is right, once it has heard
         from that member in its term.
         """
+        records = self._doubted_records().items()
+        return {k: each for k, each in records if self.of(k).features not in (None, each)}
+
+    def _doubted_records(self) -> dict[int, Features]:
+        """Return the records of the members whose connection may be that of a former process."""
         progress = self._node.raft.prs.progress
         if self._node.is_leader:
             ids = [k for k in self._inherited if k in progress and not progress[k].matched]
         else:
             ids = [k for k in self._announced if k in progress]
         recorded = self._records()
-        return {
-            k: recorded[k]
-            for k in ids
-            if k in recorded and self.of(k).features not in (None, recorded[k])
-        }
+        return {k: recorded[k] for k in ids if k in recorded}
+
+    def possible(self) -> list[Features]:
+        """Return the features of each member; as leader, also the records that may be newer."""
+        records = self.unconfirmed() if self._node.is_leader else {}
+        return [*self.features().values(), *records.values()]
 
     def unrecorded(self) -> Iterable[MemberSupport]:
         """Yield the changed features of as many members as one entry should hold."""
@@ -176,7 +183,7 @@ class MemberCode:
         """Return a command that a state machine has for the code that the members run now."""
         hosted = self._applier.named(name)
         next_command = getattr(hosted.machine, "_raftd_next_command", None)
-        members = [each.get(hosted.name) for each in self.features().values()]
+        members = [each.get(hosted.name) for each in self.possible()]
         if next_command is None or None in members:
             return None
         command: bytes | None = next_command(members, self.entry_bytes_max)

@@ -140,3 +140,48 @@ def test_a_new_leader_records_the_announcement_of_a_member_that_answers(start, m
     lead(cluster, 3)
     assert cluster[3].price() == 10
     cluster.wait_for(lambda: "bonus" not in str(versions._applier.catalog.features[2]))
+
+
+def with_former_connection(start, monkeypatch):
+    """Return a cluster in which node 3 will not notice that node 2 restarts."""
+    cluster = start(Shop2, 3)
+    lead(cluster, 1)
+    cluster.sync()
+    versions = versions_of(cluster[3])
+    cluster.wait_for(lambda: versions.code.of(2).features and 2 in versions.code._records())
+    ignore_connections(monkeypatch, versions)
+    return cluster, versions
+
+
+def test_a_schema_does_not_move_by_the_connection_of_a_former_process(start, monkeypatch):
+    cluster, versions = with_former_connection(start, monkeypatch)
+    cluster.restart(2, Shop)
+    cluster.wait_for(lambda: "bonus" not in str(versions._applier.catalog.features[2]))
+    cluster.stop(2)
+    asked, machine = [], versions._applier.default.machine
+    monkeypatch.setattr(machine, "_raftd_next_command", lambda members, _: asked.append(members))
+    lead(cluster, 3)
+    cluster.wait_for(lambda: asked)
+    assert {"bonus" in str(each) for each in asked[-1]} == {True, False}
+
+
+def test_a_former_connection_does_not_replace_a_record_that_is_applied_later(start, monkeypatch):
+    cluster, versions = with_former_connection(start, monkeypatch)
+    node, bound = versions._node, RaftLog.applied_index_upper_bound
+    monkeypatch.setattr(versions.code, "_unapplied_records", dict)  # Too much to search.
+    with ThreadPoolExecutor() as pool, monkeypatch.context() as patch:
+        patch.setattr(
+            RaftLog,
+            "applied_index_upper_bound",
+            lambda log: log.applied if log is node.raft.raft_log else bound(log),
+        )
+        cluster.restart(2, Shop)
+        records = versions_of(cluster[1])._applier.catalog
+        cluster.wait_for(lambda: "bonus" not in str(records.features[2]))
+        cluster.node(2).close()
+        pool.submit(lead, cluster, 3)
+        cluster.wait_for(lambda: node.leading_term == versions.code._latest_term)
+        node.loop.call_soon_threadsafe(versions.code.lost, 2)
+        cluster.wait_for(lambda: versions.code.of(2).features is None)
+    cluster.node(3).ready()
+    assert cluster[3].price() == 10
