@@ -23,6 +23,9 @@ from raftwire.proto.peer_pb2 import Support
 
 _TIMEOUT_SECONDS: Final = 10.0
 
+_RECORD_ELECTIONS: Final = 2
+"""How long a member waits for its record; the leader's limits may rule one out."""
+
 
 class Versions:
     """Exchanges the members' announcements, records them, and raises the cluster version."""
@@ -36,6 +39,7 @@ class Versions:
         self._support = Support()
         self._announces: object = None  # The parts of it that can change.
         self._in_flight = False
+        self._polls = False
         self._changed = True
         self._seen = self.current
 
@@ -86,6 +90,14 @@ class Versions:
         """Forget what a node has announced."""
         self.code.lost(peer_id)
         self.checks.reported(peer_id, {})
+
+    async def wait_for_record(self, deadline: float) -> None:
+        """Wait briefly while the log shows former code of this node, as it would after a crash."""
+        node, own = self._node, self.code.own
+        await node.until(
+            lambda: node.failed or self._applier.catalog.features.get(node.id, own) == own,
+            min(deadline, node.loop.time() + _RECORD_ELECTIONS * node.election_timeout),
+        )
 
     # --- refusals -------------------------------------------------------------------------------
 
@@ -176,6 +188,9 @@ class Versions:
         if not self._changed or self._in_flight or not self._node.is_leader:
             return
         self._changed = bool(self.code.unconfirmed())
+        if self._changed and not self._polls:  # No event tells of a member's first answer.
+            self._polls, loop = True, self._node.loop
+            loop.call_at(loop.time() + self._node.config.tick_interval, self._poll)
         members, command = self.code.members(), ControlCommand()
         version = min((member.allowed for member in members.values()), default=0)
         if version > self.current:
@@ -199,6 +214,11 @@ class Versions:
         )
         self._in_flight = refused is None
         self._changed = refused is not None
+
+    def _poll(self) -> None:
+        self._polls = False
+        if not self._node.failed:
+            self.consider()
 
     def _propose_due(self) -> None:
         for name in self.code.own:

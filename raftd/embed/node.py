@@ -483,7 +483,8 @@ class Node:
 
         A node that joins is ready once it was added and has received the state. A command that it
         proposes earlier can end with an unknown outcome. A node that is outvoted is ready once it
-        was repaired, for which it must run.
+        was repaired, for which it must run. After a change of your code it also waits until the
+        cluster has recorded that, for two election timeouts at most.
 
         Raises:
             TimeoutError: That took longer than ``timeout`` seconds; the text says why.
@@ -497,7 +498,10 @@ class Node:
             # Short at first: while links come up, the leader's answer may be lost.
             attempt_seconds = min(2 * attempt_seconds, TIMEOUT)
             try:
-                return await self.read_barrier(timeout=min(deadline - loop.time(), attempt_seconds))
+                await self.read_barrier(timeout=min(deadline - loop.time(), attempt_seconds))
+                await self._running().versions.wait_for_record(deadline)
+                self._running()
+                return
             except AdminError as error:
                 if not error.retryable and error.code != Code.OUTVOTED:
                     raise

@@ -185,3 +185,18 @@ def test_a_former_connection_does_not_replace_a_record_that_is_applied_later(sta
         cluster.wait_for(lambda: versions.code.of(2).features is None)
     cluster.node(3).ready()
     assert cluster[3].price() == 10
+
+
+def test_a_member_is_ready_once_its_rollback_is_recorded(start, monkeypatch):
+    cluster = start(Shop2, 3)
+    lead(cluster, 1)
+    cluster.sync()
+    leader = versions_of(cluster[1]).code
+    cluster.wait_for(lambda: 2 in leader._records())
+    with monkeypatch.context() as patch:
+        patch.setattr(leader, "unrecorded", tuple)
+        cluster.restart(2, Shop)
+        cluster.node(2).ready()  # A leader that records nothing only delays it.
+    monkeypatch.setattr("raftd.duties.versions._RECORD_ELECTIONS", 1000)
+    cluster.node(2).ready()
+    assert "bonus" not in str(versions_of(cluster[2])._applier.catalog.features[2])
