@@ -14,7 +14,7 @@ from raftd.consensus.tolerance import broken_links, own_problems
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
 _RELEASED_WARNING: Final = re.compile(
-    r"node (\d+) (?:does not answer: (.+)|has no link with node (\d+)|(.+))", re.DOTALL
+    r"node (\d+) (?:does not answer: (.+)|(has no link with node (\d+)|.+))", re.DOTALL
 )
 """A warning of 0.3.0 about one node."""
 
@@ -44,7 +44,9 @@ def with_findings(facts: Facts, reply: MemberChangeReply) -> Facts:
     return replace(facts, missing=missing, lagging=lagging, unreached=unreached)
 
 
-def convert_released_warnings(request: MemberChangeRequest, reply: MemberChangeReply) -> None:
+def convert_released_warnings(
+    request: MemberChangeRequest, reply: MemberChangeReply, own_id: int
+) -> None:
     """Fill in the findings of a leader of 0.3.0, which sends them only as warnings."""
     quorum, after = reply.quorum_after, reply.after
     lacks_problems = quorum.in_sync < quorum.voters and not reply.voter_problems
@@ -53,10 +55,15 @@ def convert_released_warnings(request: MemberChangeRequest, reply: MemberChangeR
     if request.kind == MemberChangeRequest.ADD:
         learners.discard(request.id)  # It is judged as a voter.
     for match in filter(None, map(_RELEASED_WARNING.fullmatch, reply.warnings)):
-        node, silence, other, reason = int(match[1]), match[2], int(match[3] or 0), match[4]
+        node, silence, reason, other = int(match[1]), match[2], match[3], match[4]
         if node in learners and silence:
             reply.silent_learners[node] = silence
         elif node in staying and lacks_problems:
-            reply.voter_problems.add(
-                id=node, unreachable=bool(silence), reason=silence or reason, no_link_with=other
-            )
+            # A warning names only one of a voter's broken links, so it is charged to that voter.
+            # Not to this node, which would blame the other end as well.
+            if other and node == own_id:
+                reply.voter_problems.add(id=node, no_link_with=int(other))
+            else:
+                reply.voter_problems.add(
+                    id=node, unreachable=bool(silence), reason=silence or reason
+                )

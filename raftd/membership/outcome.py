@@ -4,6 +4,7 @@ It goes by what this member applies, because a leader that leaves is often cut o
 answer.
 """
 
+from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
@@ -31,48 +32,41 @@ from raftd.membership.spread import Spread
 from raftd.membership.status import next_step, phase_of
 from raftd.membership.target import Kind
 from raftd.storage.entry_text import ids_in_words
-from raftd.transport.links import LINGER_SECONDS
+from raftd.transport.links import LINGER_SECONDS, REMOVED_GRACE_SECONDS
 from raftwire.errors import AdminError, Code, Outcome, in_lines
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
 _NOTICE_SECONDS: Final = REPORT_SECONDS + 1.0
 """After this time, every member has noticed the absences that the leader's roll call found."""
 
-_CONNECTED_SECONDS: Final = LINGER_SECONDS / 2
-"""For this time after a step, a node that leaves cannot have lost a link through its removal."""
-
 
 class _LastView:
-    """The facts at the last step of a change that a node saw as a member.
+    """The latest facts by which this node can judge the voters of a reply.
 
-    A node that the change removes is disconnected at its end, and can then judge nobody.
+    The voters disconnect a removed node, to which that looks like their failure. It then goes
+    back by their grace period: Finalize was already committed at that time.
     """
 
-    def __init__(self, node: RaftLoop) -> None:
+    def __init__(self, node: RaftLoop, reply: MemberChangeReply) -> None:
         self._node = node
-        self._step = (0, 0, 0)
-        self._step_at = self._called_at = node.loop.time()
-        self.facts: Facts | None = None
-        self.taken_at = 0.0
+        self._reply = reply
+        self._has_left = False
+        self._recent: deque[tuple[float, Facts]] = deque()
+        self.latest: tuple[float, Facts] | None = None  # With the loop time.
 
     def update(self) -> None:
-        """Take the facts at Begin, at Finalize, under a new leader, and at a failure soon after."""
-        node, raft = self._node, self._node.raft
-        now = node.loop.time()
-        previous_call, self._called_at = self._called_at, now
-        if node.cluster.outside or not raft.prs.is_in_membership_change():
+        """Take the facts, until this node learns that it has left."""
+        cluster, now, recent = self._node.cluster, self._node.loop.time(), self._recent
+        if self._has_left or not {*self._reply.after.voters} <= {*cluster.members.ids()}:
             return
-        term = raft.term if raft.leader_id else self._step[2]
-        step = (raft.prs.config_index, len(raft.membership_log), term)
-        if self.facts is None or step != self._step:
-            # The arrival of an entry causes no call, so the step may be that old.
-            self._step, self._step_at = step, previous_call
-        elif (
-            now > self._step_at + _CONNECTED_SECONDS
-            or node.cluster.missing().keys() <= self.facts.missing.keys()
-        ):
-            return
-        self.facts, self.taken_at = node.cluster.facts(), now
+        self._has_left = cluster.outside
+        while len(recent) > 1 and recent[1][0] <= now - REMOVED_GRACE_SECONDS:
+            recent.popleft()
+        if cluster.outside and (cluster.turned_away or not cluster.quorum_linked):
+            self.latest = recent[0] if recent else None
+        else:
+            self.latest = now, cluster.facts()
+            recent.append(self.latest)
 
 
 class Outcomes:
@@ -90,8 +84,8 @@ class Outcomes:
         self, request: MemberChangeRequest, reply: MemberChangeReply, deadline: float
     ) -> None:
         """Wait for a recorded change to complete, and update ``reply``; or raise AdminError."""
-        recorded_at, view = self._node.loop.time(), _LastView(self._node)
-        convert_released_warnings(request, reply)
+        recorded_at, view = self._node.loop.time(), _LastView(self._node, reply)
+        convert_released_warnings(request, reply, self._node.id)
         if request.kind == Kind.FINALIZE:
             await self.until_ended(reply, deadline, view)
         elif request.kind == Kind.SET_ADDR:
@@ -108,10 +102,10 @@ class Outcomes:
             self.with_current_state(reply)
         if request.kind in (Kind.ABORT, Kind.SET_ADDR):
             return
+        await self.until_final(reply, deadline)
         # Otherwise the reply is about voters that nobody has waited for.
         if not request.unsafe and (request.wait or request.kind != Kind.ADD):
             self._judge_again(reply, recorded_at, view)
-        await self.until_final(reply, deadline)
 
     async def _latest_configuration(self, deadline: float) -> ConfState:
         """Return the configuration to answer by; AdminError if it predates this node's removal.
@@ -327,9 +321,10 @@ class Outcomes:
     def _judge_again(self, reply: MemberChangeReply, recorded_at: float, view: _LastView) -> None:
         """Update what the new voters tolerate: members may have failed or recovered meanwhile."""
         node, before, voters = self._node, reply.before, {*reply.after.voters}
-        facts = view.facts if node.cluster.outside else node.cluster.facts()
-        if facts is None or not reply.HasField("quorum_after"):
+        view.update()
+        if view.latest is None or not reply.HasField("quorum_after"):
             return
+        taken_at, facts = view.latest
         # The leader has just seen the new voters answer. Their reports may not be here yet.
         new = voters - {*before.voters} - facts.missing.keys() - facts.refusals.keys()
         unreached = {k: {*ids} - new for k, ids in facts.unreached.items() if k not in new}
@@ -340,13 +335,12 @@ class Outcomes:
             unchecked_code=reply.unchecked_code,
         )
         facts = replace(facts, unreached=unreached)
-        taken_at = view.taken_at if node.cluster.outside else node.loop.time()
         noticed = taken_at > recorded_at + _NOTICE_SECONDS
-        judge_outcome(again, facts if noticed else with_findings(facts, reply), voters, new)
-        same_voters = voters == {*(before.voters_outgoing or before.voters)}
-        has_lost_voter = again.quorum_after.reachable < reply.quorum_after.reachable
-        if same_voters and not (noticed or has_lost_voter):
-            return  # The roll call has just tested them, and a new learner may lack their reports.
+        if not noticed:
+            if node.id not in voters and voters == {*(before.voters_outgoing or before.voters)}:
+                facts = replace(facts, lagging={})  # A new learner may lack the voters' reports.
+            facts = with_findings(facts, reply)
+        judge_outcome(again, facts, voters, new)
         if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
             reply.warnings[:] = [
                 *dispute_warnings(reply),

@@ -6,8 +6,9 @@ import pytest
 
 from raftd.consensus.sync import Lag
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.simulation.engine.links import SimLink
 from tests.simulation.operating.commands import ask
-from tests.simulation.test_combined import OLD, cluster, done
+from tests.simulation.test_combined import OLD, apart, cluster, done
 
 __all__ = ["cluster"]
 
@@ -174,3 +175,90 @@ def test_an_early_view_does_not_replace_the_roll_call_after_a_long_wait(cluster)
     run.revive(4)
     assert run.wait(10_000.0, answer.has_come)
     assert answer.response.member_change.quorum_after.tolerance == 0
+
+
+def reply_to(run, answer):
+    assert run.wait(15_000.0, answer.has_come)
+    assert answer.error is None
+    return answer.response.member_change
+
+
+@pytest.mark.parametrize("dead", [[], [2]])
+@pytest.mark.parametrize("step", ["BEGIN", "FINALIZE"])
+@pytest.mark.parametrize("deaf_ms", [200.0, 5000.0], ids=["applies", "refused"])
+def test_a_node_that_leaves_late_tells_a_failure_from_its_removal(
+    cluster, monkeypatch, deaf_ms, step, dead
+):
+    run = cluster(6, delay_ms=10.0)
+    node, held = run.world.nodes[6], []
+    answer = ask(run.world, 6, 20.0, member_change=Change(kind=Change.REMOVE, id=6))
+    assert run.wait(3000.0, lambda: node.consensus.unapplied(step))
+    with monkeypatch.context() as lagging:
+        lagging.setattr(node.raft, "step", held.append)
+        for victim in dead:
+            run.kill(victim)
+        with monkeypatch.context() as dialing:  # A real hello takes time.
+            dialing.setattr(SimLink, "_greet", lambda *_: None)
+            run.wait(deaf_ms, lambda: not node.consensus.cluster.quorum_linked)
+            run.wait(50.0)
+        run.wait(deaf_ms, answer.has_come)
+    run.world.perform(6, lambda _: node.consensus.call(lambda: [*map(node.raft.step, held)]))
+    reply = reply_to(run, answer)
+    assert (reply.quorum_after.in_sync, warned_of(reply)) == (5 - len(dead), dead)
+
+
+def test_a_node_that_pauses_while_it_leaves_counts_the_voters(cluster):
+    run = cluster(4, delay_ms=40.0)
+    answer = leave(run)
+    run.freeze(4)
+    run.wait(2000.0)
+    run.revive(4)
+    assert reply_to(run, answer).quorum_after.in_sync == 3
+
+
+def test_a_node_that_leaves_notices_a_failure_while_finalize_waits(cluster):
+    run = cluster(4)
+    done(run, 1, kind=Change.BEGIN, voters=OLD)
+    with run.world.nodes[1].planned.holding():
+        answer = ask(run.world, 4, 20.0, member_change=Change(kind=Change.FINALIZE))
+        run.wait(2500.0)
+        run.kill(2)
+        run.wait(700.0)
+    assert warned_of(reply_to(run, answer)) == [2]
+
+
+def test_a_voter_that_fails_while_the_commit_spreads_does_not_count(cluster):
+    run = cluster(4, delay_ms=40.0)
+    answer = ask(run.world, 1, 20.0, member_change=Change(kind=Change.REMOVE, id=4))
+    assert run.wait(3000.0, lambda: 4 in run.world.nodes[1].raft.prs.removed)
+    run.freeze(3)
+    run.wait(10.0)
+    run.kill(2)
+    run.wait(500.0)
+    run.revive(3)
+    assert warned_of(reply_to(run, answer)) == [2]
+
+
+@pytest.mark.parametrize("at", [3, 4], ids=["voter", "learner"])
+def test_a_disk_that_fills_after_the_roll_call_does_not_count(cluster, at):
+    run = cluster()
+    done(run, 1, **ADD)
+    run.wait(500.0)
+    with run.world.nodes[1].planned.holding():
+        answer = ask(run.world, at, 10.0, member_change=Change(**{**ADD, "id": 5, "addr": "host5"}))
+        run.wait(500.0)
+        run.fill(2)
+        run.wait(2500.0)
+    assert warned_of(reply_to(run, answer)) == [2]
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_a_voter_with_two_broken_links_does_not_count_when_one_peer_dies(
+    cluster, monkeypatch, is_old
+):
+    run = cluster(5)
+    if is_old:
+        answer_as_0_3_0(run, monkeypatch)
+    run.cut |= apart([5], [2, 4])  # Silently, so that only the roll call finds it.
+    reply = kill_after_roll_call(run, 3, 2, {**ADD, "id": 6, "addr": "host6"})
+    assert (reply.quorum_after.in_sync, warned_of(reply)) == (3, [2, 5])
