@@ -312,7 +312,7 @@ class Outcomes:
             phase=phase_of(node, self._planned),
             before=configuration_message(before),
             after=configuration_message(after),
-            leader_leaves=node.id not in after.voters,
+            leader_leaves=node.raft.leader_id not in (0, *after.voters),
             addrs=self._book.of(member_ids(after)),
         )
         judge_outcome(reply, node.cluster.facts(), {*after.voters})

@@ -64,7 +64,7 @@ def judge_outcome(
     elif count % 2 == 0:
         reply.warnings.append(f"{count} voters tolerate no more failures than {count - 1} would")
     if reply.leader_leaves:
-        reply.warnings.append("the leader leaves: leadership is handed over first")
+        reply.warnings.append("the leader leaves: leadership moves to another voter")
     reply.warnings.extend(_code_warnings(reply, facts, {*voters, *reply.after.learners}))
     # That a new voter has yet to catch up, and to learn whom to connect to, needs no warning.
     starting = {k for k, lag in facts.lagging.items() if k in awaited and not lag.failure}

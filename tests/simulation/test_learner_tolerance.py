@@ -262,3 +262,15 @@ def test_a_voter_with_two_broken_links_does_not_count_when_one_peer_dies(
     run.cut |= apart([5], [2, 4])  # Silently, so that only the roll call finds it.
     reply = kill_after_roll_call(run, 3, 2, {**ADD, "id": 6, "addr": "host6"})
     assert (reply.quorum_after.in_sync, warned_of(reply)) == (3, [2, 5])
+
+
+@pytest.mark.parametrize("leader", [1, 4])
+def test_an_abort_says_whether_the_leader_leaves(cluster, leader):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 4], addrs={4: "host4"})
+    run.world.perform(1, lambda node: node.consensus.transfer_leader(leader))
+    run.wait(500.0)
+    preview = done(run, 4, kind=Change.ABORT, campaign=True, dry_run=True)
+    reply = done(run, 1, kind=Change.ABORT)
+    assert preview.leader_leaves == reply.leader_leaves == (leader == 4)
+    assert not any("first" in warning for warning in reply.warnings)  # It rolls back by itself.
