@@ -40,6 +40,7 @@ class Versions:
         self._announces: object = None  # The parts of it that can change.
         self._in_flight = False
         self._polls = False
+        self._record_term, self._record_deadline = -1, 0.0
         self._changed = True
         self._seen = self.current
 
@@ -91,13 +92,28 @@ class Versions:
         self.code.lost(peer_id)
         self.checks.reported(peer_id, {})
 
-    async def wait_for_record(self, deadline: float) -> None:
-        """Wait briefly while the log shows former code of this node, as it would after a crash."""
-        node, own = self._node, self.code.own
+    async def wait_for_record(self, deadline: float) -> bool:
+        """Wait briefly while the log shows former code of this node; return whether it waited.
+
+        All calls in one term share the time, so that short deadlines add up to it.
+        """
+        node, own, term = self._node, self.code.own, self._node.raft.term
+
+        def is_recorded() -> bool:
+            return self._applier.catalog.features.get(node.id, own) == own
+
+        if is_recorded():
+            return False
+        if self._record_term != term:
+            self._record_term = term
+            self._record_deadline = node.loop.time() + _RECORD_ELECTIONS * node.election_timeout
+        if node.loop.time() >= self._record_deadline:
+            return False
         await node.until(
-            lambda: node.failed or self._applier.catalog.features.get(node.id, own) == own,
-            min(deadline, node.loop.time() + _RECORD_ELECTIONS * node.election_timeout),
+            lambda: node.failed or node.cluster.outside or is_recorded(),
+            min(deadline, self._record_deadline),
         )
+        return True
 
     # --- refusals -------------------------------------------------------------------------------
 

@@ -484,7 +484,7 @@ class Node:
         A node that joins is ready once it was added and has received the state. A command that it
         proposes earlier can end with an unknown outcome. A node that is outvoted is ready once it
         was repaired, for which it must run. After a change of your code it also waits until the
-        cluster has recorded that, for two election timeouts at most.
+        cluster has recorded that, for at most two election timeouts in each term.
 
         Raises:
             TimeoutError: That took longer than ``timeout`` seconds; the text says why.
@@ -499,9 +499,11 @@ class Node:
             attempt_seconds = min(2 * attempt_seconds, TIMEOUT)
             try:
                 await self.read_barrier(timeout=min(deadline - loop.time(), attempt_seconds))
-                await self._running().versions.wait_for_record(deadline)
-                self._running()
-                return
+                if not await self._running().versions.wait_for_record(deadline):
+                    return
+                # Read again: this node may have lost its leader or its membership meanwhile.
+                if loop.time() >= deadline:
+                    raise TimeoutError("the cluster has not recorded this node's changed code yet")
             except AdminError as error:
                 if not error.retryable and error.code != Code.OUTVOTED:
                     raise

@@ -1,11 +1,13 @@
 """A leader appends a command only if it passes the checks then, and says why it does not."""
 
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import pytest
 
 import raftd
 from raft.raft_log import RaftLog
+from raftd.duties.member_code import MemberCode
 from raftwire import Client, admin
 from tests.embed.test_versions import (
     Shop,
@@ -187,16 +189,52 @@ def test_a_former_connection_does_not_replace_a_record_that_is_applied_later(sta
     assert cluster[3].price() == 10
 
 
-def test_a_member_is_ready_once_its_rollback_is_recorded(start, monkeypatch):
+@pytest.fixture
+def unrecorded(start, monkeypatch):
+    """Return a cluster whose leader does not record that node 2 was rolled back."""
     cluster = start(Shop2, 3)
     lead(cluster, 1)
     cluster.sync()
     leader = versions_of(cluster[1]).code
     cluster.wait_for(lambda: 2 in leader._records())
-    with monkeypatch.context() as patch:
-        patch.setattr(leader, "unrecorded", tuple)
-        cluster.restart(2, Shop)
-        cluster.node(2).ready()  # A leader that records nothing only delays it.
+    monkeypatch.setattr(MemberCode, "unrecorded", lambda _: ())
     monkeypatch.setattr("raftd.duties.versions._RECORD_ELECTIONS", 1000)
-    cluster.node(2).ready()
-    assert "bonus" not in str(versions_of(cluster[2])._applier.catalog.features[2])
+    cluster.restart(2, Shop)
+    cluster.node(2).read_barrier(timeout=60)
+    return cluster
+
+
+def test_a_member_is_ready_once_its_rollback_is_recorded(unrecorded, monkeypatch):
+    monkeypatch.undo()
+    monkeypatch.setattr("raftd.duties.versions._RECORD_ELECTIONS", 1000)
+    unrecorded.node(2).ready()
+    assert "bonus" not in str(versions_of(unrecorded[2])._applier.catalog.features[2])
+
+
+def test_ready_times_out_before_the_record(unrecorded):
+    def names_the_record():
+        with pytest.raises(TimeoutError) as caught:
+            unrecorded.node(2).ready(timeout=0.1)
+        return "not recorded" in str(caught.value)
+
+    unrecorded.wait_for(names_the_record)
+
+
+def test_ready_waits_only_once_for_a_leader_that_records_nothing(unrecorded, monkeypatch):
+    monkeypatch.setattr("raftd.duties.versions._RECORD_ELECTIONS", 0.1)
+    unrecorded.node(2).ready()
+    versions = versions_of(unrecorded[2])
+    monkeypatch.setattr(versions._node, "until", None)
+    unrecorded.node(2).ready()
+
+
+def test_a_member_that_is_removed_before_its_record_is_not_ready(unrecorded, monkeypatch):
+    node = versions_of(unrecorded[2])._node
+    monkeypatch.setattr(node, "until", Mock(wraps=node.until))
+    with ThreadPoolExecutor() as pool:
+        ready = pool.submit(unrecorded.node(2).ready, timeout=60)
+        unrecorded.wait_for(lambda: node.until.called)
+        with Client(unrecorded.socket(1)) as client:
+            client.member_remove(2)
+        with pytest.raises(raftd.AdminError, match="NOT_MEMBER"):
+            ready.result()
