@@ -237,6 +237,7 @@ class Versions:
             self.consider()
 
     def _propose_due(self) -> None:
+        """Propose one due command. A refusal needs no timer: `reconsider` runs every second."""
         for name in self.code.own:
             if (command := self.code.due(name)) is not None:
                 client = CallbackClient(self._answered)
@@ -246,8 +247,6 @@ class Versions:
                 self._in_flight = refused is None
                 if refused is None:
                     return
-                if refused.retryable:
-                    self._node.loop.call_at(self._node.loop.time() + 1.0, self.reconsider)
 
     def _answered(self, result: object) -> None:
         self._in_flight, self._changed = False, True

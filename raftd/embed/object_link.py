@@ -3,8 +3,9 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
+from raftd.consensus.forwarded import CODE_CHANGING
 from raftd.embed.batcher import Batcher
 from raftd.embed.callers import is_called_by_node
 from raftd.embed.member_handle import MemberHandle
@@ -28,6 +29,8 @@ from raftd.objects.state.runner import run_read
 from raftd.state_machine.applier import ApplyOutcome
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.steps import run_steps_async
+
+_RETRY_SECONDS: Final = 0.05
 
 
 class NodeLink(ObjectRoute):
@@ -128,6 +131,11 @@ class NodeLink(ObjectRoute):
                 versions = access.running().versions
                 await access.read_barrier(self.timeout)
                 await self._wait_for_rows()
+                code = versions.code
+                if self._prepared.is_set() and code.unconfirmed() and code.due(self._name):
+                    # It may be due only by a former process's connection; the leader can tell.
+                    await asyncio.sleep(_RETRY_SECONDS)
+                    continue
                 stored_at = versions.current
                 await self._store_initial_values()
                 recorded = set(self._state.schemas)
@@ -141,13 +149,14 @@ class NodeLink(ObjectRoute):
                 else:
                     break
             except AdminError as error:
-                if not error.retryable or error.code == Code.QUOTA:
+                is_lacking = error.details.get("reason") in ("lacks", CODE_CHANGING)
+                may_last = is_lacking or not error.retryable
+                if may_last or error.code == Code.QUOTA:
                     # With schemas, the values may wait for a class while calls go on in batches.
-                    is_lacking = error.details.get("reason") == "lacks"
                     self._is_postponed = is_lacking and not self._state.schemas
                     self._end_waiting()  # Calls meet the same obstacle, and report it.
                 await asyncio.sleep(
-                    max(error.retry_after_ms / 1000, 0.05 if error.retryable else 1)
+                    max(error.retry_after_ms / 1000, 1 if may_last else _RETRY_SECONDS)
                 )
             except Exception:
                 if access.failure is None:

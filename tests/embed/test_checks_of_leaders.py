@@ -1,12 +1,13 @@
 """A leader appends a command only if it passes the checks then, and says why it does not."""
 
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 import raftd
 from raft.raft_log import RaftLog
+from raftd.consensus.forwarded import changing_error
 from raftd.duties.member_code import MemberCode
 from raftwire import Client, admin
 from tests.embed.test_versions import (
@@ -238,3 +239,62 @@ def test_a_member_that_is_removed_before_its_record_is_not_ready(unrecorded, mon
             client.member_remove(2)
         with pytest.raises(raftd.AdminError, match="NOT_MEMBER"):
             ready.result()
+
+
+def test_a_member_serves_while_its_initial_values_are_in_doubt(start, monkeypatch):
+    class Stocked(Shop):
+        name = "Shop"
+
+        def __init__(self):
+            super().__init__()
+            self.stock = raftd.ReplicatedSet([1])
+
+    cluster = start(Shop, 3)
+    lead(cluster, 1)
+    cluster.sync()
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            versions_of(cluster[1])._node.proposals,
+            "vet",
+            lambda _, data: changing_error("") if b"stock" in data else None,
+        )
+        patch.setattr(versions_of(cluster[1])._node.proposals, "confirm", lambda error, *_: error)
+        cluster.restart(2, Stocked)
+        cluster.node(2).ready(timeout=20)
+        assert cluster[2].price() == 10
+    cluster.wait_for(lambda: not cluster[2]._raftd.state.unstored)
+
+
+def test_the_attempts_of_a_refused_due_command_do_not_multiply(start, monkeypatch):
+    cluster = start(Shop, 1)
+    cluster.sync()
+    versions, propose = versions_of(cluster[1]), Mock(return_value=changing_error(""))
+    loop = versions._node.loop
+    monkeypatch.setattr(versions._node.proposals, "propose", propose)
+    monkeypatch.setattr(versions.code, "due", lambda _: b"due")
+    for _ in range(100):
+        loop.call_soon_threadsafe(versions.reconsider)
+    cluster.wait_for(lambda: propose.call_count > 100)
+    assert len(loop._scheduled) < 50
+
+
+def test_a_serving_follower_records_nothing_by_a_former_connection(start, monkeypatch):
+    cluster = start(Shop2, 3, max_cluster_version=3)
+    cluster.restart(3, max_cluster_version=4)
+    cluster.sync()
+    lead(cluster, 1)
+    versions = versions_of(cluster[3])
+    cluster.wait_for(lambda: versions.code.of(2).features)
+    ignore_connections(monkeypatch, versions)
+    cluster.restart(2, Shop, max_cluster_version=4)
+    cluster.wait_for(versions.code.unconfirmed)
+    due, propose = Mock(return_value=b"due"), AsyncMock()
+    monkeypatch.setattr(versions.code, "due", due)
+    monkeypatch.setattr(versions, "_propose_due", lambda: None)
+    monkeypatch.setattr(cluster[3]._raftd.state.link.access, "propose", propose)
+    lead(cluster, 2)
+    cluster.restart(1, max_cluster_version=4)
+    cluster.wait_for(lambda: due.call_count > 1)
+    assert not propose.called
+    monkeypatch.setattr(versions.code, "unconfirmed", dict)
+    cluster.wait_for(lambda: propose.called)
