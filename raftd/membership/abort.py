@@ -113,11 +113,12 @@ class Abort:
                         raise self._leadership_lost()
                     return await self.as_leader(request, deadline)
         before = require_joint(request, node.raft.prs.to_conf_state())
-        reply = self._outcomes.preview_end(request, before)
         with self._planned.holding():
             await win_for_rollback(node, before.voters_outgoing, deadline)
             if not node.is_leader:
                 raise self._leadership_lost()
+            # Only now: the follower of a dead leader does not count itself as in sync.
+            reply = self._outcomes.preview_end(request, before)
             return await self._finish(before, reply, deadline)
 
     def _withdraw_held(self) -> None:
