@@ -4,7 +4,7 @@ It goes by what this member applies, because a leader that leaves is often cut o
 answer.
 """
 
-from collections import deque
+import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
@@ -32,41 +32,12 @@ from raftd.membership.spread import Spread
 from raftd.membership.status import next_step, phase_of
 from raftd.membership.target import Kind
 from raftd.storage.entry_text import ids_in_words
-from raftd.transport.links import LINGER_SECONDS, REMOVED_GRACE_SECONDS
+from raftd.transport.links import LINGER_SECONDS
 from raftwire.errors import AdminError, Code, Outcome, in_lines
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
 
 _NOTICE_SECONDS: Final = REPORT_SECONDS + 1.0
 """After this time, every member has noticed the absences that the leader's roll call found."""
-
-
-class _LastView:
-    """The latest facts by which this node can judge the voters of a reply.
-
-    The voters disconnect a removed node, to which that looks like their failure. It then goes
-    back by their grace period: Finalize was already committed at that time.
-    """
-
-    def __init__(self, node: RaftLoop, reply: MemberChangeReply) -> None:
-        self._node = node
-        self._reply = reply
-        self._has_left = False
-        self._recent: deque[tuple[float, Facts]] = deque()
-        self.latest: tuple[float, Facts] | None = None  # With the loop time.
-
-    def update(self) -> None:
-        """Take the facts, until this node learns that it has left."""
-        cluster, now, recent = self._node.cluster, self._node.loop.time(), self._recent
-        if self._has_left or not {*self._reply.after.voters} <= {*cluster.members.ids()}:
-            return
-        self._has_left = cluster.outside
-        while len(recent) > 1 and recent[1][0] <= now - REMOVED_GRACE_SECONDS:
-            recent.popleft()
-        if cluster.outside and (cluster.turned_away or not cluster.quorum_linked):
-            self.latest = recent[0] if recent else None
-        else:
-            self.latest = now, cluster.facts()
-            recent.append(self.latest)
 
 
 class Outcomes:
@@ -84,10 +55,10 @@ class Outcomes:
         self, request: MemberChangeRequest, reply: MemberChangeReply, deadline: float
     ) -> None:
         """Wait for a recorded change to complete, and update ``reply``; or raise AdminError."""
-        recorded_at, view = self._node.loop.time(), _LastView(self._node, reply)
+        recorded_at = self._node.loop.time()
         convert_released_warnings(request, reply, self._node.id)
         if request.kind == Kind.FINALIZE:
-            await self.until_ended(reply, deadline, view)
+            await self.until_ended(reply, deadline)
         elif request.kind == Kind.SET_ADDR:
             cluster = self._node.cluster
             await self._until(lambda: cluster.outside or self._has_applied(reply.index), deadline)
@@ -95,17 +66,55 @@ class Outcomes:
                 raise removed_meanwhile(self._node.id)
             self.with_current_state(reply)
         elif request.kind != Kind.ABORT:
-            await self._until(lambda: self._is_complete(request, reply), deadline, view)
+            await self._until(lambda: self._is_complete(request, reply), deadline)
             now = await self._latest_configuration(deadline)
             if not self._shows_success(request, reply, now):
                 self._require_removed_by(reply, now)
             self.with_current_state(reply)
         if request.kind in (Kind.ABORT, Kind.SET_ADDR):
             return
-        await self.until_final(reply, deadline)
         # Otherwise the reply is about voters that nobody has waited for.
-        if not request.unsafe and (request.wait or request.kind != Kind.ADD):
-            self._judge_again(reply, recorded_at, view)
+        has_waited = not request.unsafe and (request.wait or request.kind != Kind.ADD)
+        if has_waited and reply.HasField("quorum_after"):
+            taken_at, facts = await self._facts_when_final(reply, deadline)
+            self._judge_again(reply, facts, noticed=taken_at > recorded_at + _NOTICE_SECONDS)
+        else:
+            await self.until_final(reply, deadline)
+
+    async def _facts_when_final(
+        self, reply: MemberChangeReply, deadline: float
+    ) -> tuple[float, Facts]:
+        """Wait as `until_final`; return the loop time and facts of the last view of the voters."""
+        node, cluster = self._node, self._node.cluster
+        taken_at, facts = node.loop.time(), cluster.facts()
+        if cluster.outside:
+            checking = asyncio.create_task(self._check_disconnected(facts, reply, deadline))
+            try:
+                await self.until_final(reply, deadline)
+                return taken_at, await checking
+            finally:
+                checking.cancel()
+        await self.until_final(reply, deadline)
+        if node.cluster.outside or not {*reply.after.voters} <= {*cluster.members.ids()}:
+            return taken_at, facts  # The next change has removed this node or a voter.
+        return node.loop.time(), cluster.facts()
+
+    async def _check_disconnected(
+        self, facts: Facts, reply: MemberChangeReply, deadline: float
+    ) -> Facts:
+        """Correct the facts of a removed node, to which a voter that disconnects it looks dead."""
+        node, after = self._node, reply.after
+        voters, members = {*after.voters}, {*node.cluster.members.ids()}
+        missing = {**dict.fromkeys(voters - members, "not connected"), **facts.missing}
+        # An answer says nothing of a voter's disk and links, so it cannot replace its reports.
+        silent = (members & {*reply.before.voters}) - facts.unreached.keys()
+        if node.cluster.turned_away:  # The last error of a link may be only that refusal.
+            missing |= dict.fromkeys(silent & missing.keys(), f"no recent report to node {node.id}")
+        give_up = min(deadline, node.loop.time() + node.cluster.sync.window)
+        alive = await self._spread.confirming(
+            after.index, (voters & missing.keys()) - silent, reply.addrs, give_up
+        )
+        return replace(facts, missing={k: why for k, why in missing.items() if k not in alive})
 
     async def _latest_configuration(self, deadline: float) -> ConfState:
         """Return the configuration to answer by; AdminError if it predates this node's removal.
@@ -216,9 +225,7 @@ class Outcomes:
             return False
         return not now.voters_outgoing or self._planned.reached(request, now)
 
-    async def until_ended(
-        self, reply: MemberChangeReply, deadline: float, view: _LastView | None = None
-    ) -> None:
+    async def until_ended(self, reply: MemberChangeReply, deadline: float) -> None:
         """Wait until this node sees the joint configuration end.
 
         A removed node may never learn that the last entry is committed. Being refused by its peers
@@ -235,7 +242,6 @@ class Outcomes:
                 )
             ),
             deadline,
-            view,
         )
         now = await self._latest_configuration(deadline)
         if node.cluster.status is MemberStatus.LEFT_OUT:
@@ -267,15 +273,8 @@ class Outcomes:
         if not _removes(reply, node.id) or members != ({*after.voters}, {*after.learners}):
             raise removed_meanwhile(node.id)
 
-    async def _until(
-        self, holds: Callable[[], bool], deadline: float, view: _LastView | None = None
-    ) -> None:
-        def check() -> bool:
-            if view is not None:
-                view.update()
-            return holds()
-
-        if not await self._node.until(check, deadline):
+    async def _until(self, holds: Callable[[], bool], deadline: float) -> None:
+        if not await self._node.until(holds, deadline):
             state, advice = next_step(self._node, self._planned)
             raise AdminError(
                 Code.TIMEOUT_UNKNOWN,
@@ -318,13 +317,9 @@ class Outcomes:
         judge_outcome(reply, node.cluster.facts(), {*after.voters})
         return reply
 
-    def _judge_again(self, reply: MemberChangeReply, recorded_at: float, view: _LastView) -> None:
+    def _judge_again(self, reply: MemberChangeReply, facts: Facts, *, noticed: bool) -> None:
         """Update what the new voters tolerate: members may have failed or recovered meanwhile."""
         node, before, voters = self._node, reply.before, {*reply.after.voters}
-        view.update()
-        if view.latest is None or not reply.HasField("quorum_after"):
-            return
-        taken_at, facts = view.latest
         # The leader has just seen the new voters answer. Their reports may not be here yet.
         new = voters - {*before.voters} - facts.missing.keys() - facts.refusals.keys()
         unreached = {k: {*ids} - new for k, ids in facts.unreached.items() if k not in new}
@@ -335,7 +330,6 @@ class Outcomes:
             unchecked_code=reply.unchecked_code,
         )
         facts = replace(facts, unreached=unreached)
-        noticed = taken_at > recorded_at + _NOTICE_SECONDS
         if not noticed:
             if node.id not in voters and voters == {*(before.voters_outgoing or before.voters)}:
                 facts = replace(facts, lagging={})  # A new learner may lack the voters' reports.

@@ -42,7 +42,7 @@ from raftd.transport.dial import (
     error_in_words,
 )
 from raftd.transport.inbound import RECEIPT_SECONDS, Connection, Inbound, Session
-from raftd.transport.links import REMOVED_GRACE_SECONDS, Outbound
+from raftd.transport.links import Outbound
 from raftd.transport.tls import Security
 from raftd.version import __version__
 from raftwire.errors import Code
@@ -61,6 +61,8 @@ from raftwire.values import split_address
 _RETRY_SECONDS: Final = 0.5
 """Interval between attempts to listen while this node's own name does not resolve to it."""
 
+_REMOVED_GRACE_SECONDS: Final = 0.5
+"""How long removed members stay connected, to receive the entry that removes them."""
 
 _REPEATED_BYTES_MAX: Final = 64 * 1024
 """A larger report has this node's features only once for each connection, and after a change."""
@@ -297,7 +299,7 @@ class Peers:
         # Removed nodes learn of it from the log, or when they reconnect. ``prs.removed`` also
         # covers nodes that were added and removed while this node lagged.
         gone = {*previous, *prs.removed} - {*self._members}
-        self.loop.call_later(REMOVED_GRACE_SECONDS, self._disconnect_removed, gone)
+        self.loop.call_later(_REMOVED_GRACE_SECONDS, self._disconnect_removed, gone)
 
     def entries_applied(self) -> None:
         """Update the links if applied entries have changed an address."""

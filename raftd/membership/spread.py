@@ -59,20 +59,39 @@ class Spread:
             for task in asking.values():
                 task.cancel()
 
-    async def _ask(self, voter: int, address: str, index: int, known: set[int]) -> None:
+    async def confirming(
+        self, index: int, voters: Collection[int], addresses: Mapping[int, str], deadline: float
+    ) -> set[int]:
+        """Return the ``voters`` that confirm to this removed node that they have applied ``index``.
+
+        It does not wait for a voter whose connection fails.
+        """
+        known, where = set[int](), {**self._book.of(voters), **addresses}
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(deadline), asyncio.TaskGroup() as group:
+                for voter in sorted(where.keys() & voters):
+                    group.create_task(self._ask(voter, where[voter], index, known, redials=False))
+        return known
+
+    async def _ask(
+        self, voter: int, address: str, index: int, known: set[int], *, redials: bool = True
+    ) -> None:
         """Connect to a voter until it refuses this node as removed, and has applied ``index``."""
         pause = POLL_SECONDS
         while voter not in known:
-            with contextlib.suppress(OSError, RemoteError):
-                try:
-                    await self._probe(voter, address)
-                except RefusedByPeer as refusal:
-                    # An earlier change may have removed this node. A voter that has left since, or
-                    # one of 0.3.0, names no configuration.
-                    lags = refusal.config is not None and refusal.config.config_index < index
-                    if refusal.code == Code.REMOVED_MEMBER and not lags:
-                        known.add(voter)
-                        self._node.wake()
+            try:
+                await self._probe(voter, address)
+            except RefusedByPeer as refusal:
+                # An earlier change may have removed this node. A voter that has left since, or
+                # one of 0.3.0, names no configuration.
+                lags = refusal.config is not None and refusal.config.config_index < index
+                if refusal.code == Code.REMOVED_MEMBER and not lags:
+                    known.add(voter)
+                    self._node.wake()
+                    return
+            except (OSError, RemoteError):
+                if not redials:
+                    return
             await asyncio.sleep(pause)
             pause = min(2 * pause, self._node.election_timeout)
 

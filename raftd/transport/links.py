@@ -36,9 +36,6 @@ from raftwire.encoding import varint
 from raftwire.frame import HEADER_BYTES, encode_frame
 from raftwire.peer import Expectations, Hello, PeerFrame, RefusedByPeer
 
-REMOVED_GRACE_SECONDS: Final = 0.5
-"""How long removed members stay connected, to receive the entry that removes them."""
-
 LINGER_SECONDS: Final = 3.0
 """Seconds for which a removed node dials and is dialed, so that it learns the new members."""
 

@@ -274,3 +274,80 @@ def test_an_abort_says_whether_the_leader_leaves(cluster, leader):
     reply = done(run, 1, kind=Change.ABORT)
     assert preview.leader_leaves == reply.leader_leaves == (leader == 4)
     assert not any("first" in warning for warning in reply.warnings)  # It rolls back by itself.
+
+
+@pytest.mark.parametrize("fault", [None, "kill", "freeze"])
+def test_a_node_that_leaves_asks_the_voter_that_has_disconnected_it(cluster, monkeypatch, fault):
+    run = cluster(4, delay_ms=40.0)
+    node, held, answer = run.world.nodes[4], [], leave(run)
+    monkeypatch.setattr(SimLink, "_greet", lambda *_: None)  # A real hello takes time.
+    with monkeypatch.context() as lagging:
+        lagging.setattr(node.raft, "step", held.append)
+        assert run.wait(3000.0, node.consensus.cluster.missing)
+    assert [*node.consensus.cluster.missing()] == [1]
+    if fault:
+        getattr(run, fault)(1)
+    run.world.perform(4, lambda _: node.consensus.call(lambda: [*map(node.raft.step, held)]))
+    assert warned_of(reply_to(run, answer)) == ([1] if fault else [])
+
+
+@pytest.mark.parametrize("dead", [[], [2], [6]])
+def test_a_node_that_misses_its_replacement_judges_the_voters(cluster, monkeypatch, dead):
+    run = cluster(5, delay_ms=10.0)
+    change = Change(kind=Change.CHANGE, voters=[1, 2, 3, 4, 6], addrs={6: "host6"})
+    answer, leader = ask(run.world, 5, 20.0, member_change=change), run.world.nodes[1].consensus
+    assert run.wait(3000.0, lambda: leader.unapplied("BEGIN"))
+    monkeypatch.setattr(run.world.nodes[5].raft, "step", lambda _: None)
+    assert run.wait(10_000.0, lambda: 6 in leader.raft.prs.voter_ids())
+    for victim in dead:
+        run.kill(victim)
+    reply = reply_to(run, answer)
+    assert (reply.quorum_after.in_sync, warned_of(reply)) == (5 - len(dead), dead)
+
+
+def test_a_node_that_leaves_notices_a_failure_during_its_pause(cluster):
+    run = cluster(6, delay_ms=40.0)
+    answer = ask(run.world, 6, 20.0, member_change=Change(kind=Change.REMOVE, id=6))
+    assert run.wait(3000.0, lambda: run.world.nodes[6].consensus.unapplied("BEGIN"))
+    run.wait(20.0)
+    run.freeze(6)
+    run.kill(2)
+    run.wait(2500.0)
+    run.revive(6)
+    assert warned_of(reply_to(run, answer)) == [2]
+
+
+def test_a_waiting_command_does_not_judge_the_voters_at_each_entry(cluster, monkeypatch):
+    run = cluster(4)
+    node, calls = run.world.nodes[4].consensus, []
+    with run.world.nodes[1].planned.holding():
+        ask(run.world, 4, 20.0, member_change=Change(kind=Change.REMOVE, id=4))
+        run.wait(500.0)
+        facts = node.cluster.facts
+        monkeypatch.setattr(node.cluster, "facts", lambda: calls.append(1) or facts())
+        for _ in range(20):
+            run.world.perform(4, lambda _: node.wake())
+            run.wait(1.0)
+    assert len(calls) < 5
+
+
+def test_an_abort_counts_the_voter_that_it_has_elected(cluster):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, voters=[4], addrs={4: "host4"})
+    run.world.perform(1, lambda node: node.consensus.transfer_leader(4))
+    run.wait(500.0)
+    run.kill(4)
+    run.wait(50.0)
+    reply = done(run, 1, kind=Change.ABORT, campaign=True)
+    assert (reply.quorum_after.in_sync, warned_of(reply)) == (3, [])
+
+
+def test_a_refusal_does_not_replace_the_reports_of_a_voter(cluster):
+    run = cluster(4, delay_ms=40.0)
+    answer = leave(run)
+    run.sever(apart([4], OLD))
+    run.wait(5000.0)
+    run.reconnect(4)
+    reply = reply_to(run, answer)
+    assert warned_of(reply) == [*OLD]
+    assert all("no recent report" in warning for warning in reply.warnings)
