@@ -157,10 +157,11 @@ class Sync:
         needed = start.committed
         if raft.leader_id not in (0, raft.id):
             report = self._reports.get(raft.leader_id)
-            if report is None:
+            if report is not None:
+                # On a thin link the leader's reports wait after its entries; others do not.
+                needed = max(needed, report.first_applied, start.furthest)
+            elif self._context.network.reachable(raft.leader_id):  # A dead one is like none.
                 return Lag(f"does not know the position of leader {raft.leader_id} yet", False)
-            # On a thin link the leader's reports wait after its entries; those of others do not.
-            needed = max(needed, report.first_applied, start.furthest)
         applied = raft.raft_log.applied
         return self._apply_lag(applied, self._furthest()) if applied < needed else None
 

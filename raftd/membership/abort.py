@@ -117,7 +117,6 @@ class Abort:
             await win_for_rollback(node, before.voters_outgoing, deadline)
             if not node.is_leader:
                 raise self._leadership_lost()
-            # Only now: the follower of a dead leader does not count itself as in sync.
             reply = self._outcomes.preview_end(request, before)
             return await self._finish(before, reply, deadline)
 

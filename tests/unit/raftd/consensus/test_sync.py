@@ -25,7 +25,8 @@ class Bench:
             id=1, term=1, leader_id=leader, state=state, prs=prs, raft_log=self.log
         )
         loop, config = SimpleNamespace(time=lambda: self.now), SimpleNamespace(election_timeout=1.0)
-        self.sync = Sync(SimpleNamespace(raft=self.raft, loop=loop, config=config))
+        network = SimpleNamespace(reachable=lambda _: True)
+        self.sync = Sync(SimpleNamespace(raft=self.raft, loop=loop, config=config, network=network))
 
     def second(self, own, **applied):
         """Let a second pass, in which this node gets to ``own`` and the others report."""
