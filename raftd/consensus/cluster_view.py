@@ -143,6 +143,8 @@ class ClusterView:
         self.outvoted_at = 0  # An index at which a majority has contradicted this node; 0: none.
         self.times_outvoted = 0  # Since its start.
         self.future_voters: Collection[int] = ()  # The nodes that a recorded change makes voters.
+        # For each voter, the index of the first configuration in which this node saw it vote.
+        self.voter_since: dict[int, int] = {}
         self._refusal_named_members = False  # If not, `reported_config` may predate the removal.
         self._linked: set[int] = set()
         self._doubts_leader_until = 0.0  # It has failed a request that gave it enough time.
@@ -301,6 +303,8 @@ class ClusterView:
 
     def configuration_applied(self) -> None:
         """This node has applied a configuration: it may have caught up with the reported one."""
+        prs = self._raft.prs
+        self.voter_since = {k: self.voter_since.get(k, prs.config_index) for k in prs.voter_ids()}
         if (
             self.reported_config is not None
             and self._raft.prs.config_index >= self.reported_config.config_index
@@ -352,6 +356,10 @@ class ClusterView:
         state = self._raft.prs.to_conf_state()
         voters = {*state.voters, *state.voters_outgoing}
         return {member: why for member, why in self.missing().items() if member in voters}
+
+    def reported_applied(self) -> dict[int, int]:
+        """Return the last entry that each other member has reported as applied, at any time."""
+        return {} if self.reports is None else self.reports.applied()
 
     def facts(self) -> Facts:
         """Return this node's view of leader and majority, for the health check."""

@@ -86,18 +86,36 @@ class Outcomes:
     ) -> tuple[float, Facts]:
         """Wait as `until_final`; return the loop time and facts of the last view of the voters."""
         node, cluster = self._node, self._node.cluster
-        taken_at, facts = node.loop.time(), cluster.facts()
-        if cluster.outside:
-            checking = asyncio.create_task(self._check_disconnected(facts, reply, deadline))
-            try:
-                await self.until_final(reply, deadline)
-                return taken_at, await checking
-            finally:
-                checking.cancel()
-        await self.until_final(reply, deadline)
-        if node.cluster.outside or not {*reply.after.voters} <= {*cluster.members.ids()}:
-            return taken_at, facts  # The next change has removed this node or a voter.
-        return node.loop.time(), cluster.facts()
+        final = asyncio.create_task(self.until_final(reply, deadline))
+        final.add_done_callback(lambda _: node.wake())
+        try:
+            # The reports to a removed node cease, so it cannot take its view later.
+            await node.until(lambda: final.done() or cluster.outside, deadline)
+            taken_at, facts = node.loop.time(), self._view(reply)
+            if cluster.outside:
+                facts = await self._check_disconnected(facts, reply, deadline)
+            await final
+        finally:
+            final.cancel()
+        gone = {*reply.after.voters} - member_ids(facts.config)
+        missing = {**facts.missing, **dict.fromkeys(gone, "a later change has removed it")}
+        return taken_at, replace(facts, missing=missing)
+
+    def _view(self, reply: MemberChangeReply) -> Facts:
+        """Return this node's facts, without the problems that new voters have while they start.
+
+        The leader has seen them catch up and connect, but older reports may be the latest here.
+        """
+        cluster, after = self._node.cluster, reply.after
+        facts, applied = cluster.facts(), cluster.reported_applied()
+        new = {*after.voters} - {*reply.before.voters}
+        begun = max((cluster.voter_since.get(k, after.index) for k in new), default=0)
+        unreached = {**facts.unreached}
+        for member, others in facts.unreached.items():
+            if applied[member] < begun:
+                unreached[member] = set() if member in new else {*others} - new
+        lagging = {k: lag for k, lag in facts.lagging.items() if k not in new}
+        return replace(facts, unreached=unreached, lagging=lagging)
 
     async def _check_disconnected(
         self, facts: Facts, reply: MemberChangeReply, deadline: float
@@ -107,7 +125,8 @@ class Outcomes:
         voters, members = {*after.voters}, {*node.cluster.members.ids()}
         missing = {**dict.fromkeys(voters - members, "not connected"), **facts.missing}
         # An answer says nothing of a voter's disk and links, so it cannot replace its reports.
-        silent = (members & {*reply.before.voters}) - facts.unreached.keys()
+        reporters = members & {*reply.before.voters, *node.cluster.reported_applied()}
+        silent = reporters - facts.unreached.keys()
         if node.cluster.turned_away:  # The last error of a link may be only that refusal.
             missing |= dict.fromkeys(silent & missing.keys(), f"no recent report to node {node.id}")
         give_up = min(deadline, node.loop.time() + node.cluster.sync.window)
@@ -320,21 +339,17 @@ class Outcomes:
     def _judge_again(self, reply: MemberChangeReply, facts: Facts, *, noticed: bool) -> None:
         """Update what the new voters tolerate: members may have failed or recovered meanwhile."""
         node, before, voters = self._node, reply.before, {*reply.after.voters}
-        # The leader has just seen the new voters answer. Their reports may not be here yet.
-        new = voters - {*before.voters} - facts.missing.keys() - facts.refusals.keys()
-        unreached = {k: {*ids} - new for k, ids in facts.unreached.items() if k not in new}
         again = MemberChangeReply(
             after=reply.after,
             leader_leaves=reply.leader_leaves,
             lacking_code=reply.lacking_code,
             unchecked_code=reply.unchecked_code,
         )
-        facts = replace(facts, unreached=unreached)
         if not noticed:
             if node.id not in voters and voters == {*(before.voters_outgoing or before.voters)}:
                 facts = replace(facts, lagging={})  # A new learner may lack the voters' reports.
             facts = with_findings(facts, reply)
-        judge_outcome(again, facts, voters, new)
+        judge_outcome(again, facts, voters)
         if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
             reply.warnings[:] = [
                 *dispute_warnings(reply),

@@ -38,9 +38,7 @@ class Spread:
         asking: dict[int, asyncio.Task[None]] = {}
 
         def is_known() -> bool:
-            reports = node.cluster.reports
-            applied = {} if reports is None else reports.applied()
-            applied[node.id] = node.cluster.applied
+            applied = node.cluster.reported_applied() | {node.id: node.cluster.applied}
             # A removed node gets no reports.
             if not node.cluster.outside:
                 known.update(voter for voter in voters if applied.get(voter, 0) >= index)

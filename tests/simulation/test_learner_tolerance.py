@@ -351,3 +351,66 @@ def test_a_refusal_does_not_replace_the_reports_of_a_voter(cluster):
     reply = reply_to(run, answer)
     assert warned_of(reply) == [*OLD]
     assert all("no recent report" in warning for warning in reply.warnings)
+
+
+def in_last_wait(run, monkeypatch):
+    """Return the pending answer of node 3, which has removed node 6 but hears no reports."""
+    node = run.world.nodes[3]
+    answer = ask(run.world, 3, 20.0, member_change=Change(kind=Change.REMOVE, id=6))
+    assert run.wait(3000.0, lambda: node.consensus.unapplied("FINALIZE"))
+    monkeypatch.setattr(node.consensus.cluster.reports, "heard", lambda *_: None)
+    assert run.wait(3000.0, lambda: 6 in node.raft.prs.removed)
+    run.wait(20.0)
+    return answer
+
+
+@pytest.mark.parametrize(("removed", "uncounted"), [(3, [3, 5]), (4, [4, 5]), (5, [5])])
+def test_the_next_change_does_not_hide_a_failure(cluster, monkeypatch, removed, uncounted):
+    run = cluster(6, delay_ms=10.0)
+    with monkeypatch.context() as deaf:
+        answer = in_last_wait(run, deaf)
+        run.kill(5)
+        done(run, 1, kind=Change.REMOVE, id=removed, unsafe=True)
+    assert warned_of(reply_to(run, answer)) == uncounted
+
+
+def test_the_follower_of_a_dead_leader_counts_itself(cluster, monkeypatch):
+    run = cluster(6, delay_ms=10.0)
+    with monkeypatch.context() as deaf:
+        answer = in_last_wait(run, deaf)
+        run.kill(1)
+        run.wait(50.0)
+    assert warned_of(reply_to(run, answer)) == [1]
+
+
+def replace_3_by_4(run, at):
+    change = Change(kind=Change.CHANGE, voters=[1, 2, 4], addrs={4: "host4"})
+    return ask(run.world, at, 20.0, member_change=change)
+
+
+@pytest.mark.parametrize(("at", "is_cut_off"), [(1, False), (3, False), (3, True)])
+def test_a_new_voter_that_loses_a_link_after_begin_does_not_count(cluster, at, is_cut_off):
+    run = cluster(delay_ms=40.0)
+    answer = replace_3_by_4(run, at)
+    assert run.wait(5000.0, lambda: 4 in run.world.nodes[1].raft.prs.voter_ids())
+    run.sever(apart([2], [4]))
+    if is_cut_off:
+        run.sever(apart([3], [1, 2, 4]))
+        run.wait(5000.0)
+        run.reconnect(3)
+    reply = reply_to(run, answer)
+    assert (reply.quorum_after.tolerance, warned_of(reply)) == (0, [1, 2, 4] if is_cut_off else [4])
+
+
+def test_reports_from_before_begin_do_not_count_against_a_new_voter(cluster, monkeypatch):
+    run = cluster(delay_ms=10.0)
+    reports = run.world.nodes[3].consensus.cluster.reports
+    heard = reports.heard
+
+    def late(peer, condition):
+        if peer == 1 or not {2, 4} <= {peer, *condition.reaches}:
+            heard(peer, condition)
+
+    monkeypatch.setattr(reports, "heard", late)
+    reply = reply_to(run, replace_3_by_4(run, 3))
+    assert (reply.quorum_after.in_sync, warned_of(reply)) == (3, [])
