@@ -44,7 +44,7 @@ PASSING_DROPS: Final = frozenset(
 """After these refusals of the core a proposal is held for the next leader."""
 
 CODE_CHANGING: Final = "code_changing"
-"""The reason of a refusal that lasts until it is known which code a member runs."""
+"""The reason of a refusal that lasts until a change of a member's code is settled."""
 
 Confirm = Callable[[AdminError, str, bytes, Client, float], AdminError | None]
 """Answers a client within so many seconds, after checking a refusal again; or returns an error."""
@@ -62,7 +62,7 @@ def lacks_error(lacking: dict[int, str], *, in_every_version: bool) -> AdminErro
 
 
 def changing_error(message: str) -> AdminError:
-    """Return the refusal of a command on which a member's announcement and record disagree."""
+    """Return the refusal of a command that waits for code in doubt, or for a due command."""
     details = {"reason": CODE_CHANGING}
     return AdminError(Code.UNSUPPORTED, message, hint="try again", retryable=True, details=details)
 

@@ -68,7 +68,7 @@ class CommandChecks:
         """Return whether the leader must check a follower's commands for the default machine.
 
         The follower may have missed a rollback. It does know its own code, which is enough while
-        all members have the same.
+        all members have the same and no call waits for initial values.
         """
         name = self._applier.default.name
         if (
@@ -76,7 +76,11 @@ class CommandChecks:
             or self._code.of(peer_id).supported < _CHECKED_FORWARDS_VERSION
         ):
             return False
-        return len({each.get(name) for each in self._code.possible()}) > 1
+        if len({each.get(name) for each in self._code.possible()}) > 1:
+            return True
+        # This comes first because finding the due command may compare all schemas.
+        has_unstored = getattr(self._applier.default.machine, "_raftd_has_unstored", bool)
+        return has_unstored() and self._code.due(name) is not None
 
     def propose(
         self, client: Client, command: bytes, key: str, seconds: float, name: str
@@ -105,10 +109,13 @@ class CommandChecks:
                 return _changing_error(doubtful)
             waits_for = getattr(hosted.machine, "_raftd_unrecorded", lambda *_: "")
             unrecorded = "" if lacking else waits_for(command, members)
+            if unrecorded and not self._node.is_leader and self._code.unconfirmed():
+                # Nobody proposes a command that is due only by a former process's connection.
+                unrecorded = waits_for(command, None)
         except Exception:
             return None  # The command is malformed, which `apply` reports.
         if unrecorded and self._code.due(name) is not None:
-            return try_again(f"the cluster is about to record {unrecorded}")
+            return changing_error(f"the cluster is about to record {unrecorded}")
         if not lacking:
             return self._version_refusal(version, "this command")
         return self._lacks_error(hosted, command, lacking, is_current)

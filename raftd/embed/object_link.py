@@ -32,6 +32,9 @@ from raftwire.steps import run_steps_async
 
 _RETRY_SECONDS: Final = 0.05
 
+_DOUBT_ELECTIONS: Final = 2
+"""How long a start waits for a member whose code is in doubt; it may be slow, or down."""
+
 
 class NodeLink(ObjectRoute):
     """The link of one object of a node.
@@ -58,6 +61,7 @@ class NodeLink(ObjectRoute):
         self._name = name
         self._prepared = asyncio.Event()
         self._is_postponed = False  # Some member lacks the object, so its values are not stored.
+        self._doubt_term, self._doubt_deadline = -1, 0.0
         self._commands = Memo[bytes | None](
             self._state, lambda make, version: make(self._state, features_at(version))
         )
@@ -149,7 +153,8 @@ class NodeLink(ObjectRoute):
                 else:
                     break
             except AdminError as error:
-                is_lacking = error.details.get("reason") in ("lacks", CODE_CHANGING)
+                reason = error.details.get("reason")
+                is_lacking = reason == "lacks" or (reason == CODE_CHANGING and self._doubt_lasts())
                 may_last = is_lacking or not error.retryable
                 if may_last or error.code == Code.QUOTA:
                     # With schemas, the values may wait for a class while calls go on in batches.
@@ -162,6 +167,16 @@ class NodeLink(ObjectRoute):
                 if access.failure is None:
                     raise
         self._end_waiting()
+
+    def _doubt_lasts(self) -> bool:
+        """Note a refusal for code in doubt; return whether this term's wait for that has ended."""
+        if (member := self.access.member) is None:
+            return False
+        node = member.consensus
+        if self._doubt_term != node.raft.term:
+            self._doubt_term = node.raft.term
+            self._doubt_deadline = node.loop.time() + _DOUBT_ELECTIONS * node.election_timeout
+        return node.loop.time() >= self._doubt_deadline
 
     async def _wait_for_rows(self) -> None:
         versions = self.access.running().versions

@@ -8,7 +8,10 @@ import pytest
 import raftd
 from raft.raft_log import RaftLog
 from raftd.consensus.forwarded import changing_error
+from raftd.duties.command_checks import CommandChecks
 from raftd.duties.member_code import MemberCode
+from raftd.duties.versions import Versions
+from raftd.embed.object_link import NodeLink
 from raftwire import Client, admin
 from tests.embed.test_versions import (
     Shop,
@@ -241,14 +244,61 @@ def test_a_member_that_is_removed_before_its_record_is_not_ready(unrecorded, mon
             ready.result()
 
 
+class Stocked(Shop):
+    name = "Shop"
+
+    def __init__(self):
+        super().__init__()
+        self.stock = raftd.ReplicatedSet([1])
+
+
+def test_ready_waits_for_initial_values_through_a_brief_doubt(start, monkeypatch):
+    monkeypatch.setattr("raftd.embed.object_link._DOUBT_ELECTIONS", 1000)
+    cluster = start(Shop, 2)
+    cluster.sync()
+    refusals, propose = [changing_error("")] * 3, CommandChecks.propose
+    monkeypatch.setattr(
+        CommandChecks, "propose", lambda *args: refusals.pop() if refusals else propose(*args)
+    )
+    cluster.restart(2, Stocked)
+    cluster.node(2).ready(timeout=60)
+    assert not cluster[2]._raftd.state.unstored
+
+
+class Alike(raftd.Replicated):
+    """All members announce the same features for it."""
+
+    def __init__(self):
+        self.amount = 10
+
+    @raftd.replicated
+    def price(self):
+        return self.amount
+
+
+def test_the_leader_decides_whether_a_doubting_follower_waits_for_values(start, monkeypatch):
+    monkeypatch.setattr(NodeLink, "_initial_commands", lambda _: ())
+    monkeypatch.setattr(Versions, "_propose_due", lambda _: None)
+    cluster = start(Alike, 2)
+    lead(cluster, 1)
+    cluster.sync()
+    leader, follower = (versions_of(cluster[k]).code for k in (1, 2))
+    monkeypatch.setattr(follower, "unconfirmed", lambda: {1: {}})
+    monkeypatch.setattr(follower, "due", lambda _: b"due")
+
+    def names_the_reason():
+        with pytest.raises(raftd.AdminError) as caught:
+            cluster[2].price.options(timeout=0.3)()
+        return caught.value.details.get("reason") == "code_changing"
+
+    with monkeypatch.context() as patch:
+        patch.setattr(leader, "due", lambda _: b"due")
+        cluster.wait_for(names_the_reason)
+    assert cluster[2].price() == 10
+
+
 def test_a_member_serves_while_its_initial_values_are_in_doubt(start, monkeypatch):
-    class Stocked(Shop):
-        name = "Shop"
-
-        def __init__(self):
-            super().__init__()
-            self.stock = raftd.ReplicatedSet([1])
-
+    monkeypatch.setattr("raftd.embed.object_link._DOUBT_ELECTIONS", 0.1)
     cluster = start(Shop, 3)
     lead(cluster, 1)
     cluster.sync()

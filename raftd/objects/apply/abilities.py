@@ -185,12 +185,14 @@ class Abilities:
                 return f"{what}, for the initial value of {path}"
         return ""
 
-    def unrecorded(self, data: bytes, members: list[frozenset[str]]) -> str:
+    def unrecorded(self, data: bytes, members: list[frozenset[str]] | None) -> str:
         """Return a field in the arguments of a command that its class's schema lacks so far.
 
         A member that applies the command after a rollback would not know that it is a field.
         For initial values any part counts, since a member applies them even if it lacks one.
         A call also waits for initial values that differ between members, or from their shape.
+        Without ``members`` that is left to the leader. Fields are not, since the leader never sees
+        a client's prerequisite.
         """
         try:
             _, command, calls = self._parse(data)
@@ -201,6 +203,8 @@ class Abilities:
                 return f"the field {name}.{part}"
             if command.name == INITIALIZE:
                 return f"{name}.{part}"
+        if members is None:
+            return ""
         if initial.abandoned(self._state, members) and any(map(self._is_of_program, calls)):
             return "the initial values"
         return "the initial values" if self._may_use_unstored(calls) else ""

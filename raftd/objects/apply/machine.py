@@ -220,7 +220,10 @@ class ObjectMachine(StateMachine):
     def _raftd_blocks_caller(self, command: bytes) -> bool:
         return self._abilities.blocks_caller(command)
 
-    def _raftd_unrecorded(self, command: bytes, members: list[frozenset[str]]) -> str:
+    def _raftd_has_unstored(self) -> bool:
+        return bool(self.state.unstored) and self.state.sends_initial_values
+
+    def _raftd_unrecorded(self, command: bytes, members: list[frozenset[str]] | None) -> str:
         """Return what a command needs of the one that is due; empty if it need not wait."""
         may_wait = self.state.schemas or self.state.unstored or SHAPES in self.state.tables
         return self._abilities.unrecorded(command, members) if may_wait else ""
