@@ -154,16 +154,17 @@ class Sync:
     def own_lag(self) -> Lag | None:
         """Return why this node is not in sync; None if it is."""
         raft, start = self._raft, self._window_start()
-        needed = start.committed
-        if raft.leader_id not in (0, raft.id):
-            report = self._reports.get(raft.leader_id)
-            if report is not None:
-                # On a thin link the leader's reports wait after its entries; others do not.
-                needed = max(needed, report.first_applied, start.furthest)
-            elif self._context.network.reachable(raft.leader_id):  # A dead one is like none.
-                return Lag(f"does not know the position of leader {raft.leader_id} yet", False)
-        applied = raft.raft_log.applied
-        return self._apply_lag(applied, self._furthest()) if applied < needed else None
+        needed, report = start.committed, self._reports.get(raft.leader_id)
+        if raft.leader_id != raft.id:
+            # The leader's reports end when it dies, and wait after its entries on a thin link.
+            sources = self._reports.values() if report is None else [report]
+            needed = max(needed, start.furthest, *(one.first_applied for one in sources))
+        if (applied := raft.raft_log.applied) < needed:
+            return self._apply_lag(applied, self._furthest())
+        follows = raft.leader_id not in (0, raft.id)
+        if follows and report is None and self._context.network.reachable(raft.leader_id):
+            return Lag(f"does not know the position of leader {raft.leader_id} yet", False)
+        return None
 
     def stalled_index(self) -> int:
         """Return the first entry that has been uncommitted for a whole window; 0 if none."""

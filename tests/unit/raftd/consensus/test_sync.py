@@ -25,7 +25,8 @@ class Bench:
             id=1, term=1, leader_id=leader, state=state, prs=prs, raft_log=self.log
         )
         loop, config = SimpleNamespace(time=lambda: self.now), SimpleNamespace(election_timeout=1.0)
-        network = SimpleNamespace(reachable=lambda _: True)
+        self.linked = {2, 3}
+        network = SimpleNamespace(reachable=self.linked.__contains__)
         self.sync = Sync(SimpleNamespace(raft=self.raft, loop=loop, config=config, network=network))
 
     def second(self, own, **applied):
@@ -68,6 +69,19 @@ def test_a_node_that_starts_is_not_in_sync_before_it_has_the_leaders_position():
     assert 1 in bench.second(10)
     assert 1 in bench.second(10, n2=900, n3=900)
     assert bench.second(900, n2=900, n3=900) == []
+
+
+@pytest.mark.parametrize("leader", [0, 2])
+@pytest.mark.parametrize(
+    ("reported", "lags"),
+    [([10], False), ([10, 50], False), ([50], True), ([10, 50, 50, 50, 50], True)],
+)
+def test_the_other_members_tell_the_lag_when_the_leader_is_dead(leader, reported, lags):
+    bench = Bench(leader)
+    bench.linked.remove(2)
+    for index in reported:
+        bench.second(10, n3=index)
+    assert (bench.sync.own_lag() is not None) == lags
 
 
 def test_a_member_that_has_the_log_and_does_not_apply_it_lags_without_blocking():
