@@ -365,12 +365,14 @@ class ClusterView:
         """Return this node's view of leader and majority, for the health check."""
         missing, reports = self.missing(), self.reports
         pending = {change.kind.name for change in self._raft.membership_log}
+        # A member that has missed the addition of its leader cannot list it as missing.
+        names_lost_leader = self.last_leader in missing or self.status is MemberStatus.WAITING
         return Facts(
             node_id=self.id,
             term=self._raft.term,
             status=self.status,
             config=self.configuration(),
-            leader=self._raft.leader_id,
+            leader=self.last_leader if names_lost_leader else self.leader,
             has_had_leader=self.has_had_leader,
             commits=not self._raft.is_leader() or self._raft.committed_in_own_term(),
             missing=missing,
@@ -458,12 +460,13 @@ class ClusterView:
             else Code.NO_LEADER
         )
         text = reason.text
-        if reason.cause is Cause.NO_LEADER and facts.leader and self.id in facts.lagging:
-            text = f"node {self.id} {facts.lagging[self.id].text}"
-        elif reason.cause is Cause.NO_LEADER and facts.leader == self.id:
-            text = f"node {self.id} leads, but could not serve the request in time"
-        elif reason.cause is Cause.NO_LEADER and facts.leader and facts.leader not in facts.missing:
-            text = f"node {self.id} could not pass the request to leader {facts.leader}"
+        if reason.cause is Cause.NO_LEADER and self.leader:
+            if self.id in facts.lagging:
+                text = f"node {self.id} {facts.lagging[self.id].text}"
+            elif self.leader == self.id:
+                text = f"node {self.id} leads, but could not serve the request in time"
+            else:
+                text = f"node {self.id} could not pass the request to leader {self.leader}"
         return AdminError(code, text, hint=reason.advice, details=_unreachable(facts.missing))
 
     def unknown_error(self) -> AdminError:

@@ -28,7 +28,7 @@ class Facts:
     term: int
     status: MemberStatus
     config: ConfState  # The latest known configuration.
-    leader: int = 0  # 0 if unknown.
+    leader: int = 0  # 0 if unknown. On a member, it is either connected or in `missing`.
     commits: bool = True  # If this node leads: whether it has committed an entry of its term.
     # Disconnected members, each with the reason.
     missing: Mapping[int, str] = field(default_factory=dict)
