@@ -107,6 +107,9 @@ class CommandChecks:
             lacking = self._lacking(hosted, command, known) if known else {}
             if records and not lacking and (doubtful := self._lacking(hosted, command, records)):
                 return _changing_error(doubtful)
+            waits_for_start = getattr(hosted.machine, "_raftd_waits_for_start", None)
+            if waits_for_start and not lacking and waits_for_start(command):
+                return changing_error("the cluster is about to record the initial values")
             waits_for = getattr(hosted.machine, "_raftd_unrecorded", lambda *_: "")
             unrecorded = "" if lacking else waits_for(command, members)
             if unrecorded and not self._node.is_leader and self._code.unconfirmed():

@@ -199,19 +199,20 @@ class NodeLink(ObjectRoute):
 
     async def _store_initial_values(self, retries: Retries | None = None) -> None:
         access = self.access
-        for command in self._initial_commands():
+        code = access.running().versions.code
+        for command in filter(None, self._initial_commands()):
             try:
-                if command is not None:
-                    seconds = self.timeout if retries is None else retries.seconds
-                    await access.propose(command, "", seconds, self._name)
+                seconds = self.timeout if retries is None else retries.seconds
+                await access.propose(command, "", seconds, self._name)
             except AdminError as error:
-                if error.code != Code.TOO_LARGE:
+                if error.code != Code.TOO_LARGE and len(command) <= code.entry_bytes_max:
                     raise
                 self._state.sends_initial_values = False
                 log.warning(
-                    "the initial values of %s exceed max_entry_bytes, so they are not compared:"
+                    "the initial values of %s exceed %s, so they are not compared:"
                     " __init__ must make the same ones on every member",
                     self._machine.name,
+                    "max_entry_bytes" if error.code == Code.TOO_LARGE else "max_pending_bytes",
                 )
         self._is_postponed = False
         self._commands.clear()

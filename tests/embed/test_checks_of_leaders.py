@@ -1,5 +1,6 @@
 """A leader appends a command only if it passes the checks then, and says why it does not."""
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import AsyncMock, Mock
 
@@ -263,6 +264,58 @@ def test_ready_waits_for_initial_values_through_a_brief_doubt(start, monkeypatch
     cluster.restart(2, Stocked)
     cluster.node(2).ready(timeout=60)
     assert not cluster[2]._raftd.state.unstored
+
+
+class Priced(Shop):
+    name = "Shop"
+
+    def __init__(self):
+        super().__init__()
+        self.amount = id(self)
+
+    @raftd.replicated
+    def price(self):
+        return self.amount
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_a_client_from_before_a_restart_waits_for_initial_values(start, monkeypatch, version):
+    cluster, may_store = start(Shop, 3, max_cluster_version=version), threading.Event()
+    cluster.sync()
+
+    async def delay(_):
+        if not may_store.is_set():
+            raise raftd.AdminError("NO_LEADER", "")
+
+    def names_the_reason():
+        with pytest.raises(raftd.AdminError) as caught:
+            shop.price.options(timeout=0.3)()
+        return caught.value.details.get("reason") == "code_changing"
+
+    with raftd.ObjectClient(cluster.socket(2)) as client:
+        shop = client.connect(Shop())
+        shop.price()
+        cluster.sync()
+        monkeypatch.setattr(NodeLink, "_wait_for_rows", delay)
+        cluster.stop(3)  # Its record lacks the attribute, so no command is due.
+        for node_id in (1, 2):
+            cluster.restart(node_id, Priced)
+        cluster.wait_for(names_the_reason)
+        may_store.set()
+        price = shop.price()
+    cluster.sync()
+    assert price == cluster[1].amount == cluster[2].amount
+
+
+@pytest.mark.parametrize("setting", ["max_entry_bytes", "max_pending_bytes"])
+def test_a_start_does_not_wait_for_values_that_exceed_a_limit(start, caplog, setting):
+    class Large(Shop):
+        def __init__(self):
+            super().__init__()
+            self.text = "x" * 2**16
+
+    assert start(Large, 1, **{setting: 2**16})[1].price() == 10
+    assert f"exceed {setting}" in caplog.text
 
 
 class Alike(raftd.Replicated):

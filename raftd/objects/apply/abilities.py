@@ -164,6 +164,10 @@ class Abilities:
             return str(error) if isinstance(error, Unreadable) else ""
         return ""
 
+    def may_use_unstored(self, data: bytes) -> bool:
+        """Return `_may_use_unstored` for the calls of a command that `lacks` has passed."""
+        return self._may_use_unstored(self._parse(data).calls)
+
     def _may_use_unstored(self, calls: list[Command]) -> bool:
         """Return whether a call may reach a value that each member has from its ``__init__``."""
         state = self._state

@@ -93,8 +93,8 @@ def next_command(
     paths = differing(state, each)
     has_served = not state.unstored.issuperset(state.tables[""].rows)
     if len(each) == 1 and is_starting and has_served and state.sends_initial_values:
-        # Nothing shows that it would replay a call with the same values, and a client from before
-        # its restart does not wait for them.
+        # Nothing shows that it would replay a call with the same values, and a full disk accepts
+        # them only if they are due.
         paths = sorted(state.unstored)
     command = _shapes_command(state, each, entry_bytes, may_replace=is_alike)
     return command or values_command(state, paths)

@@ -223,6 +223,10 @@ class ObjectMachine(StateMachine):
     def _raftd_has_unstored(self) -> bool:
         return bool(self.state.unstored) and self.state.sends_initial_values
 
+    def _raftd_waits_for_start(self, command: bytes) -> bool:
+        """Return whether a call must wait like those of this process, even if nothing is due."""
+        return self.is_initializing and self._abilities.may_use_unstored(command)
+
     def _raftd_unrecorded(self, command: bytes, members: list[frozenset[str]] | None) -> str:
         """Return what a command needs of the one that is due; empty if it need not wait."""
         may_wait = self.state.schemas or self.state.unstored or SHAPES in self.state.tables
