@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 import raftd
+from raft import Raft
 from raft.raft_log import RaftLog
 from raftd.consensus.forwarded import changing_error
 from raftd.duties.command_checks import CommandChecks
@@ -332,8 +333,9 @@ class Alike(raftd.Replicated):
 def test_the_leader_decides_whether_a_doubting_follower_waits_for_values(start, monkeypatch):
     monkeypatch.setattr(NodeLink, "_initial_commands", lambda _: ())
     monkeypatch.setattr(Versions, "_propose_due", lambda _: None)
+    # As leader, node 2 would wait for ever for the command that it takes to be due.
+    monkeypatch.setattr(Raft, "promotable", lambda raft: raft.id == 1)
     cluster = start(Alike, 2)
-    lead(cluster, 1)
     cluster.sync()
     leader, follower = (versions_of(cluster[k]).code for k in (1, 2))
     monkeypatch.setattr(follower, "unconfirmed", lambda: {1: {}})
