@@ -346,9 +346,10 @@ def test_the_leader_decides_whether_a_doubting_follower_waits_for_values(start, 
             cluster[2].price.options(timeout=0.3)()
         return caught.value.details.get("reason") == "code_changing"
 
-    with monkeypatch.context() as patch:
-        patch.setattr(leader, "due", lambda _: b"due")
-        cluster.wait_for(names_the_reason)
+    monkeypatch.setattr(leader, "due", lambda _: b"due")
+    cluster.wait_for(names_the_reason)
+    # The schemas of other tests' classes would stay due, since nothing proposes them here.
+    monkeypatch.setattr(leader, "due", lambda _: None)
     assert cluster[2].price() == 10
 
 
