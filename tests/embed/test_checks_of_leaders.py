@@ -76,19 +76,24 @@ def test_a_held_call_is_checked_again_when_its_node_is_elected(start, monkeypatc
     assert cluster[2].pay(1) == 1001
 
 
+def stop_applying(patch, node):
+    bound = RaftLog.applied_index_upper_bound
+    patch.setattr(
+        RaftLog,
+        "applied_index_upper_bound",
+        lambda log: log.applied if log is node.raft.raft_log else bound(log),
+    )
+
+
 @pytest.mark.parametrize("first_leader", [1, 3])
 def test_a_leader_counts_a_rollback_before_it_applies_the_record(start, monkeypatch, first_leader):
     cluster = start(Shop2, 3)
     lead(cluster, first_leader)
     cluster.sync()
-    versions, bound = versions_of(cluster[3]), RaftLog.applied_index_upper_bound
+    versions = versions_of(cluster[3])
     node, other = versions._node, versions_of(cluster[1])._applier.catalog
     with ThreadPoolExecutor() as pool, monkeypatch.context() as patch:
-        patch.setattr(
-            RaftLog,
-            "applied_index_upper_bound",
-            lambda log: log.applied if log is node.raft.raft_log else bound(log),
-        )
+        stop_applying(patch, node)
         cluster.restart(2, Shop)
         cluster.wait_for(lambda: "bonus" not in str(other.features[2]))
         cluster.node(2).close()
@@ -175,14 +180,10 @@ def test_a_schema_does_not_move_by_the_connection_of_a_former_process(start, mon
 
 def test_a_former_connection_does_not_replace_a_record_that_is_applied_later(start, monkeypatch):
     cluster, versions = with_former_connection(start, monkeypatch)
-    node, bound = versions._node, RaftLog.applied_index_upper_bound
+    node = versions._node
     monkeypatch.setattr(versions.code, "_unapplied_records", dict)  # Too much to search.
     with ThreadPoolExecutor() as pool, monkeypatch.context() as patch:
-        patch.setattr(
-            RaftLog,
-            "applied_index_upper_bound",
-            lambda log: log.applied if log is node.raft.raft_log else bound(log),
-        )
+        stop_applying(patch, node)
         cluster.restart(2, Shop)
         records = versions_of(cluster[1])._applier.catalog
         cluster.wait_for(lambda: "bonus" not in str(records.features[2]))
