@@ -6,27 +6,23 @@ answer.
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import replace
-from typing import Final
 
 from raft.eraftpb import (
     ConfState,
     member_ids,
 )
-from raftd.consensus.facts import Facts, MemberStatus
+from raftd.consensus.facts import MemberStatus
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.pending import FutureClient
-from raftd.consensus.sync import REPORT_SECONDS
 from raftd.membership.addresses import AddressBook
 from raftd.membership.endings import endings_after, may_be_finalized_after
-from raftd.membership.findings import convert_released_warnings, with_findings
+from raftd.membership.final_tolerance import FinalTolerance
+from raftd.membership.findings import convert_released_warnings
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import not_joint
 from raftd.membership.preview import (
     configuration_message,
-    dispute_warnings,
     judge_outcome,
-    learner_warnings,
 )
 from raftd.membership.spread import Spread
 from raftd.membership.status import next_step, phase_of
@@ -35,9 +31,6 @@ from raftd.storage.entry_text import ids_in_words
 from raftd.transport.links import LINGER_SECONDS
 from raftwire.errors import AdminError, Code, Outcome, in_lines
 from raftwire.proto.admin_pb2 import MemberChangeReply, MemberChangeRequest
-
-_NOTICE_SECONDS: Final = REPORT_SECONDS + 1.0
-"""After this time, every member has noticed the absences that the leader's roll call found."""
 
 
 class Outcomes:
@@ -50,6 +43,7 @@ class Outcomes:
         self._planned = planned
         self._book = book
         self._spread = spread
+        self._tolerance = FinalTolerance(node, spread)
 
     async def complete(
         self, request: MemberChangeRequest, reply: MemberChangeReply, deadline: float
@@ -76,64 +70,10 @@ class Outcomes:
         # Otherwise the reply is about voters that nobody has waited for.
         has_waited = not request.unsafe and (request.wait or request.kind != Kind.ADD)
         if has_waited and reply.HasField("quorum_after"):
-            taken_at, facts = await self._facts_when_final(reply, deadline)
-            self._judge_again(reply, facts, noticed=taken_at > recorded_at + _NOTICE_SECONDS)
+            final = asyncio.create_task(self.until_final(reply, deadline))
+            await self._tolerance.update(reply, final, recorded_at, deadline)
         else:
             await self.until_final(reply, deadline)
-
-    async def _facts_when_final(
-        self, reply: MemberChangeReply, deadline: float
-    ) -> tuple[float, Facts]:
-        """Wait as `until_final`; return the loop time and facts of the last view of the voters."""
-        node, cluster = self._node, self._node.cluster
-        final = asyncio.create_task(self.until_final(reply, deadline))
-        final.add_done_callback(lambda _: node.wake())
-        try:
-            # The reports to a removed node cease, so it cannot take its view later.
-            await node.until(lambda: final.done() or cluster.outside, deadline)
-            taken_at, facts = node.loop.time(), self._view(reply)
-            if cluster.outside:
-                facts = await self._check_disconnected(facts, reply, deadline)
-            await final
-        finally:
-            final.cancel()
-        gone = {*reply.after.voters} - member_ids(facts.config)
-        missing = {**facts.missing, **dict.fromkeys(gone, "a later change has removed it")}
-        return taken_at, replace(facts, missing=missing)
-
-    def _view(self, reply: MemberChangeReply) -> Facts:
-        """Return this node's facts, without the problems that new voters have while they start.
-
-        The leader has seen them catch up and connect, but older reports may be the latest here.
-        """
-        cluster, after = self._node.cluster, reply.after
-        facts, applied = cluster.facts(), cluster.reported_applied()
-        new = {*after.voters} - {*reply.before.voters}
-        begun = max((cluster.voter_since.get(k, after.index) for k in new), default=0)
-        unreached = {**facts.unreached}
-        for member, others in facts.unreached.items():
-            if applied[member] < begun:
-                unreached[member] = set() if member in new else {*others} - new
-        lagging = {k: lag for k, lag in facts.lagging.items() if k not in new}
-        return replace(facts, unreached=unreached, lagging=lagging)
-
-    async def _check_disconnected(
-        self, facts: Facts, reply: MemberChangeReply, deadline: float
-    ) -> Facts:
-        """Correct the facts of a removed node, to which a voter that disconnects it looks dead."""
-        node, after = self._node, reply.after
-        voters, members = {*after.voters}, {*node.cluster.members.ids()}
-        missing = {**dict.fromkeys(voters - members, "not connected"), **facts.missing}
-        # An answer says nothing of a voter's disk and links, so it cannot replace its reports.
-        reporters = members & {*reply.before.voters, *node.cluster.reported_applied()}
-        silent = reporters - facts.unreached.keys()
-        if node.cluster.turned_away:  # The last error of a link may be only that refusal.
-            missing |= dict.fromkeys(silent & missing.keys(), f"no recent report to node {node.id}")
-        give_up = min(deadline, node.loop.time() + node.cluster.sync.window)
-        alive = await self._spread.confirming(
-            after.index, (voters & missing.keys()) - silent, reply.addrs, give_up
-        )
-        return replace(facts, missing={k: why for k, why in missing.items() if k not in alive})
 
     async def _latest_configuration(self, deadline: float) -> ConfState:
         """Return the configuration to answer by; AdminError if it predates this node's removal.
@@ -335,30 +275,6 @@ class Outcomes:
         )
         judge_outcome(reply, node.cluster.facts(), {*after.voters})
         return reply
-
-    def _judge_again(self, reply: MemberChangeReply, facts: Facts, *, noticed: bool) -> None:
-        """Update what the new voters tolerate: members may have failed or recovered meanwhile."""
-        node, before, voters = self._node, reply.before, {*reply.after.voters}
-        again = MemberChangeReply(
-            after=reply.after,
-            leader_leaves=reply.leader_leaves,
-            lacking_code=reply.lacking_code,
-            unchecked_code=reply.unchecked_code,
-        )
-        if not noticed:
-            if node.id not in voters and voters == {*(before.voters_outgoing or before.voters)}:
-                facts = replace(facts, lagging={})  # A new learner may lack the voters' reports.
-            facts = with_findings(facts, reply)
-        judge_outcome(again, facts, voters)
-        if noticed or again.quorum_after.in_sync <= reply.quorum_after.in_sync:
-            reply.warnings[:] = [
-                *dispute_warnings(reply),
-                *again.warnings,
-                *learner_warnings(reply),
-            ]
-            reply.quorum_after.CopyFrom(again.quorum_after)
-            del reply.voter_problems[:]
-            reply.voter_problems.extend(again.voter_problems)
 
 
 def _removes(reply: MemberChangeReply, node_id: int) -> bool:
