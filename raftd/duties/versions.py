@@ -14,6 +14,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.pending import HOLD_ELECTIONS, CallbackClient
 from raftd.duties.command_checks import CommandChecks, try_again
 from raftd.duties.member_code import MemberCode, MemberVersion, machines_of
+from raftd.duties.term_deadline import TermDeadline
 from raftd.state_machine.applier import Applied, Applier, ApplyOutcome
 from raftd.state_machine.catalog import features_of
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX, NAMED_MACHINES_VERSION
@@ -40,7 +41,7 @@ class Versions:
         self._announces: object = None  # The parts of it that can change.
         self._in_flight = False
         self._polls = False
-        self._record_term, self._record_deadline = -1, 0.0
+        self._record_deadline = TermDeadline()
         self._changed = True
         self._seen = self.current
 
@@ -97,21 +98,17 @@ class Versions:
 
         All calls in one term share the time, so that short deadlines add up to it.
         """
-        node, own, term = self._node, self.code.own, self._node.raft.term
+        node, own = self._node, self.code.own
 
         def is_recorded() -> bool:
             return self._applier.catalog.features.get(node.id, own) == own
 
         if is_recorded():
             return False
-        if self._record_term != term:
-            self._record_term = term
-            self._record_deadline = node.loop.time() + _RECORD_ELECTIONS * node.election_timeout
-        if node.loop.time() >= self._record_deadline:
+        if node.loop.time() >= (give_up := self._record_deadline.get(node, _RECORD_ELECTIONS)):
             return False
         await node.until(
-            lambda: node.failed or node.cluster.outside or is_recorded(),
-            min(deadline, self._record_deadline),
+            lambda: node.failed or node.cluster.outside or is_recorded(), min(deadline, give_up)
         )
         return True
 

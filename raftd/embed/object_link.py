@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from raftd.consensus.forwarded import CODE_CHANGING
+from raftd.duties.term_deadline import TermDeadline
 from raftd.embed.batcher import Batcher
 from raftd.embed.callers import is_called_by_node
 from raftd.embed.member_handle import MemberHandle
@@ -61,7 +62,7 @@ class NodeLink(ObjectRoute):
         self._name = name
         self._prepared = asyncio.Event()
         self._is_postponed = False  # Some member lacks the object, so its values are not stored.
-        self._doubt_term, self._doubt_deadline = -1, 0.0
+        self._doubt_deadline = TermDeadline()
         self._commands = Memo[bytes | None](
             self._state, lambda make, version: make(self._state, features_at(version))
         )
@@ -173,10 +174,7 @@ class NodeLink(ObjectRoute):
         if (member := self.access.member) is None:
             return False
         node = member.consensus
-        if self._doubt_term != node.raft.term:
-            self._doubt_term = node.raft.term
-            self._doubt_deadline = node.loop.time() + _DOUBT_ELECTIONS * node.election_timeout
-        return node.loop.time() >= self._doubt_deadline
+        return node.loop.time() >= self._doubt_deadline.get(node, _DOUBT_ELECTIONS)
 
     async def _wait_for_rows(self) -> None:
         versions = self.access.running().versions

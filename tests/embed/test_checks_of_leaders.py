@@ -227,12 +227,19 @@ def test_ready_times_out_before_the_record(unrecorded):
     unrecorded.wait_for(names_the_record)
 
 
-def test_ready_waits_only_once_for_a_leader_that_records_nothing(unrecorded, monkeypatch):
+def test_ready_waits_only_once_for_each_leader_that_records_nothing(unrecorded, monkeypatch):
     monkeypatch.setattr("raftd.duties.versions._RECORD_ELECTIONS", 0.1)
-    unrecorded.node(2).ready()
-    versions = versions_of(unrecorded[2])
-    monkeypatch.setattr(versions._node, "until", None)
-    unrecorded.node(2).ready()
+    node, waits = versions_of(unrecorded[2])._node, set()
+    until = node.until
+
+    def note_wait(condition, deadline):
+        waits.add((node.raft.term, deadline))
+        return until(condition, deadline)
+
+    monkeypatch.setattr(node, "until", note_wait)
+    for _ in range(3):
+        unrecorded.node(2).ready()
+    assert len(waits) == len({term for term, _ in waits}) > 0
 
 
 def test_a_member_that_is_removed_before_its_record_is_not_ready(unrecorded, monkeypatch):
