@@ -61,7 +61,6 @@ class NodeLink(ObjectRoute):
         self._state = machine.state
         self._name = name
         self._prepared = asyncio.Event()
-        self._is_postponed = False  # Some member lacks the object, so its values are not stored.
         self._doubt_deadline = TermDeadline()
         self._commands = Memo[bytes | None](
             self._state, lambda make, version: make(self._state, features_at(version))
@@ -122,23 +121,31 @@ class NodeLink(ObjectRoute):
     def prepare(self) -> "asyncio.Task[None]":
         """Start the task that stores the initial values from ``__init__`` in the cluster."""
         self._prepared, self._machine.is_initializing = asyncio.Event(), True
-        self._state.sends_initial_values = True
+        self._machine.holds_calls = self._state.sends_initial_values = True
         return asyncio.create_task(self._prepare(), name=f"raftd object {self._machine.name}")
 
-    def _end_waiting(self) -> None:
+    def _end_waiting(self, *, is_unusable: bool = False) -> None:
+        """Let ``ready()`` and reads return.
+
+        Args:
+            is_unusable: All calls are refused for now. They stay held, or they could overtake the
+                initial values when that ends.
+        """
         self._prepared.set()
-        self._machine.is_initializing = False
+        self._machine.is_initializing, self._machine.holds_calls = False, is_unusable
 
     async def _prepare(self) -> None:
-        access = self.access
+        access, is_missing = self.access, False
         while access.is_runnable:
             try:
                 versions = access.running().versions
                 await access.read_barrier(self.timeout)
                 await self._wait_for_rows()
                 code = versions.code
+                is_missing = code.is_missing(self._name)
                 if self._prepared.is_set() and code.unconfirmed() and code.due(self._name):
                     # It may be due only by a former process's connection; the leader can tell.
+                    self._end_waiting()
                     await asyncio.sleep(_RETRY_SECONDS)
                     continue
                 stored_at = versions.current
@@ -158,9 +165,7 @@ class NodeLink(ObjectRoute):
                 is_lacking = reason == "lacks" or (reason == CODE_CHANGING and self._doubt_lasts())
                 may_last = is_lacking or not error.retryable
                 if may_last or error.code == Code.QUOTA:
-                    # With schemas, the values may wait for a class while calls go on in batches.
-                    self._is_postponed = is_lacking and not self._state.schemas
-                    self._end_waiting()  # Calls meet the same obstacle, and report it.
+                    self._end_waiting(is_unusable=is_missing)
                 await asyncio.sleep(
                     max(error.retry_after_ms / 1000, 1 if may_last else _RETRY_SECONDS)
                 )
@@ -183,7 +188,7 @@ class NodeLink(ObjectRoute):
         except AdminError as error:
             if error.retryable:
                 raise
-            self._end_waiting()
+            self._end_waiting(is_unusable=bool(self._name))
             await self.access.wait_for(lambda: versions.current >= ROWS_VERSION)
 
     def _initial_commands(self) -> Iterator[bytes | None]:
@@ -195,13 +200,13 @@ class NodeLink(ObjectRoute):
         for make in (shapes_command, initial_values_command):
             yield self._commands(make, versions.current)
 
-    async def _store_initial_values(self, retries: Retries | None = None) -> None:
+    async def _store_initial_values(self) -> None:
         access = self.access
         code = access.running().versions.code
         for command in filter(None, self._initial_commands()):
+            self._machine.initial_command = command
             try:
-                seconds = self.timeout if retries is None else retries.seconds
-                await access.propose(command, "", seconds, self._name)
+                await access.propose(command, "", self.timeout, self._name)
             except AdminError as error:
                 if error.code != Code.TOO_LARGE and len(command) <= code.entry_bytes_max:
                     raise
@@ -212,7 +217,7 @@ class NodeLink(ObjectRoute):
                     self._machine.name,
                     "max_entry_bytes" if error.code == Code.TOO_LARGE else "max_pending_bytes",
                 )
-        self._is_postponed = False
+        self._machine.initial_command = None
         self._commands.clear()
 
     async def _correct_keys(self) -> None:
@@ -259,7 +264,6 @@ class NodeLink(ObjectRoute):
             and not call.idempotency_key
             and (call.timeout or self.timeout) >= self.timeout
             and self._prepared.is_set()
-            and not self._is_postponed
             and (version := member.versions.current) >= ROWS_VERSION
         ):
             answer = await self._batcher.add(
@@ -286,9 +290,6 @@ class NodeLink(ObjectRoute):
     def prepare_call(self, retries: Retries) -> Steps[int]:
         if not self._prepared.is_set():
             yield self._confirm_once(retries)
-        if self._is_postponed:
-            with suppress(AdminError):  # The call meets the same obstacle.
-                yield self._store_initial_values(retries)
         return self.access.running().versions.current
 
     def send(self, retries: Retries, command: bytes) -> Steps[bytes | None]:

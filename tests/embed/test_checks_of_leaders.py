@@ -287,9 +287,10 @@ class Priced(Shop):
         return self.amount
 
 
-@pytest.mark.parametrize("version", [3, 4])
-def test_a_client_from_before_a_restart_waits_for_initial_values(start, monkeypatch, version):
-    cluster, may_store = start(Shop, 3, max_cluster_version=version), threading.Event()
+@pytest.mark.parametrize(("version", "size"), [(3, 3), (4, 3), (4, 1)])
+def test_a_client_from_before_a_restart_waits_for_initial_values(start, monkeypatch, version, size):
+    restarted = (1, 2)[:size]
+    cluster, may_store = start(Shop, size, max_cluster_version=version), threading.Event()
     cluster.sync()
 
     async def delay(_):
@@ -301,19 +302,19 @@ def test_a_client_from_before_a_restart_waits_for_initial_values(start, monkeypa
             shop.price.options(timeout=0.3)()
         return caught.value.details.get("reason") == "code_changing"
 
-    with raftd.ObjectClient(cluster.socket(2)) as client:
+    with raftd.ObjectClient(cluster.socket(restarted[-1])) as client:
         shop = client.connect(Shop())
         shop.price()
         cluster.sync()
         monkeypatch.setattr(NodeLink, "_wait_for_rows", delay)
-        cluster.stop(3)  # Its record lacks the attribute, so no command is due.
-        for node_id in (1, 2):
+        cluster.stop(size)  # Its record lacks the attribute, so no command is due.
+        for node_id in restarted:
             cluster.restart(node_id, Priced)
         cluster.wait_for(names_the_reason)
         may_store.set()
         price = shop.price()
     cluster.sync()
-    assert price == cluster[1].amount == cluster[2].amount
+    assert {cluster[node_id].amount for node_id in restarted} == {price}
 
 
 @pytest.mark.parametrize("setting", ["max_entry_bytes", "max_pending_bytes"])

@@ -1,6 +1,7 @@
 """Initial values are postponed while a member lacks their object or the class of their items."""
 
 import asyncio
+import threading
 from dataclasses import make_dataclass
 from unittest.mock import Mock
 
@@ -10,22 +11,56 @@ import raftd
 from raftd.embed import object_link
 from raftd.objects.apply.abilities import Abilities
 from raftd.objects.format import classes, instances
-from raftd.objects.format.batch import EMPTY_BATCH
+from tests.embed.test_versions import lead
 
 
-def test_they_are_stored_within_the_timeout_of_the_call(start, monkeypatch):
-    values = start(raftd.ReplicatedDict)[1]
-    values.set("a", 1)
-    link, timeouts = values._raftd.state.link, []
+class Token(raftd.Replicated):
+    def __init__(self):
+        self.value = id(self)
 
-    async def propose(command, key, seconds, machine):
-        timeouts.append(seconds)
+    @raftd.replicated
+    def use(self):
+        return self.value
 
-    monkeypatch.setattr(object_link, "initial_values_command", lambda *_: EMPTY_BATCH)
-    monkeypatch.setattr(link.access, "propose", propose)
-    link._is_postponed, link.timeout = True, 3600
-    values.set.options(timeout=60)("a", 2)
-    assert max(timeouts) <= 60
+
+@pytest.mark.parametrize(("version", "objects"), [(3, {}), (1, {"token": Token})])
+def test_no_call_overtakes_them_when_the_object_becomes_usable(
+    start, monkeypatch, version, objects
+):
+    cluster = start(size=2, objects=objects, max_cluster_version=version)
+    cluster.restart(1, objects={"token": Token}, max_cluster_version=3)
+    cluster.sync()
+    may_store, store = threading.Event(), object_link.NodeLink._store_initial_values
+
+    async def delay(link, *args):
+        if not may_store.is_set():
+            raise raftd.AdminError("NO_LEADER", "")
+        await store(link, *args)
+
+    def waits():
+        with pytest.raises(raftd.AdminError) as caught:
+            token.use.options(timeout=0.3)()
+        return caught.value.details.get("reason") == "code_changing"
+
+    monkeypatch.setattr(object_link.NodeLink, "_store_initial_values", delay)
+    cluster.restart(2, objects={"token": Token}, max_cluster_version=3)
+    lead(cluster, 1)  # A starting leader would hold the call itself.
+    with raftd.ObjectClient(cluster.socket(1)) as client:
+        token = client.connect(Token(), "token")
+        cluster.wait_for(waits)
+        may_store.set()
+        value = token.use()
+    cluster.sync()
+    assert {cluster.object(each, "token").value for each in (1, 2)} == {value}
+
+
+def test_an_invalid_name_does_not_postpone_the_other_values(start):
+    class Odd(Token):
+        def __init__(self):
+            super().__init__()
+            setattr(self, "a\0", 1)
+
+    assert "value" not in start(Odd)[1]._raftd.state.unstored
 
 
 @pytest.fixture(params=["attribute", "nested object"])

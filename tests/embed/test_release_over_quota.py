@@ -9,9 +9,11 @@ import raftd
 from raftd.objects.format import classes
 from raftd.objects.format.calls import initialize_command
 from raftwire.errors import Code
+from tests.embed.test_checks_of_leaders import Priced
+from tests.embed.test_versions import Shop
 
 
-@pytest.mark.parametrize(("change", "size"), [("field", 1), ("attribute", 3)])
+@pytest.mark.parametrize(("change", "size"), [("field", 1), ("attribute", 1), ("attribute", 3)])
 def test_removals_are_accepted(start, monkeypatch, change, size):
     monkeypatch.setattr(classes, "BY_TYPE", {})
     monkeypatch.setattr(classes, "BY_NAME", {})
@@ -41,7 +43,20 @@ def test_removals_are_accepted(start, monkeypatch, change, size):
     cluster[1].discard(item)
     cluster[1].clear()
     values = initialize_command([["other", "1", None]])
-    for write, argument in (cluster[1].add, item), (cluster.node(1).propose, values):
+    add = cluster[1].add.options(timeout=5)  # A call is repeated until its timeout.
+    for write, argument in (add, item), (cluster.node(1).propose, values):
         with pytest.raises(raftd.AdminError) as refused:
             write(argument)
         assert refused.value.code == Code.QUOTA
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_a_starting_leader_stores_its_initial_values(start, monkeypatch, version):
+    cluster = start(Shop, 3, max_cluster_version=version)
+    store = cluster.node(1)._node._member.store
+    for each in (1, 2, 3):
+        cluster.stop(each)
+    monkeypatch.setattr(type(store.kv), "free_bytes", lambda _: 0)
+    for each in (1, 2):  # The record of the third lacks the attribute, so no command is due.
+        cluster.restart(each, Priced)
+    cluster.wait_for(lambda: cluster[1].amount == cluster[2].amount)

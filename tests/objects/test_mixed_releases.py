@@ -362,17 +362,6 @@ def test_a_call_is_refused_while_differing_initial_items_cannot_be_stored():
     run(cluster, "assert list(self.more) == [Size.L]")
 
 
-def test_a_single_voter_stores_a_new_initial_value_before_a_call_of_a_client():
-    cluster = Cluster(release())
-    node, *_ = cluster.nodes = cluster.nodes[:1]
-    start(node, release(root="self.token = 1"))
-    disk, node.machine.is_initializing = node.checkpoint(), True
-    cluster.call(node, "run", "self.put(self.token)")
-    node.start(Program(release(root="self.token = 2")), disk)
-    cluster.catch_up(node)
-    assert node.root.held == [1]
-
-
 @pytest.mark.parametrize("name", ["a.b", "a\0"])
 def test_an_initial_value_that_no_command_can_store_is_never_due(name):
     cluster = Cluster(release())

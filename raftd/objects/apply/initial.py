@@ -11,7 +11,7 @@ from typing import Final, Generic, TypeVar
 from zlib import crc32
 
 from raftd.objects.apply import recording
-from raftd.objects.apply.persist import INITIAL_PATH, initial_values_command
+from raftd.objects.apply.persist import initial_values_command
 from raftd.objects.apply.recording import Features
 from raftd.objects.format.calls import initialize_command, join
 from raftd.objects.format.features import SCHEMAS_VERSION, features_at
@@ -79,9 +79,7 @@ class Memo(Generic[T]):
         self._function.cache_clear()
 
 
-def next_command(
-    state: State, members: Sequence[Features], entry_bytes: int, *, is_starting: bool
-) -> bytes | None:
+def next_command(state: State, members: Sequence[Features], entry_bytes: int) -> bytes | None:
     """Return the command that is due, given the features of all members, this one included."""
     each = [found for found in map(announced, members) if found is not None]
     if not each or len(each) < len(members):
@@ -90,14 +88,8 @@ def next_command(
         return initialize_command([], utf8=True, outdated=outdated)
     # A value means the same to all members only if their classes do.
     is_alike = all(recording.announced(one) == recording.announced(members[0]) for one in members)
-    paths = differing(state, each)
-    has_served = not state.unstored.issuperset(state.tables[""].rows)
-    if len(each) == 1 and is_starting and has_served and state.sends_initial_values:
-        # Nothing shows that it would replay a call with the same values, and a full disk accepts
-        # them only if they are due.
-        paths = sorted(state.unstored)
     command = _shapes_command(state, each, entry_bytes, may_replace=is_alike)
-    return command or values_command(state, paths)
+    return command or values_command(state, differing(state, each))
 
 
 def abandoned(state: State, members: Sequence[Features]) -> list[str]:
@@ -160,7 +152,7 @@ def values_command(state: State, paths: list[str]) -> bytes | None:
         at
         for at in state.unstored.copy()
         # A name that the command cannot express, as one with a dot, would be due for ever.
-        if state.row(at) and INITIAL_PATH.fullmatch(at)
+        if state.row(at)
         if any(is_below(path, at) or is_below(at, path) for path in paths)
     ]
     return initial_values_command(state, features_at(SCHEMAS_VERSION), related)

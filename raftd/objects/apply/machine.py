@@ -91,13 +91,17 @@ class ObjectMachine(StateMachine):
 
     Attributes:
         is_initializing: The node is about to store the initial values, or get another member's.
+        holds_calls: Calls that may reach unstored values must wait. This outlasts
+            ``is_initializing`` while the cluster cannot use the object at all.
+        initial_command: The command for those values that this node is proposing.
     """
 
     def __init__(self, state: State) -> None:
         self.state = state
         self.name = name_of(state.objects[""])
         self.node_id = 0
-        self.is_initializing = False
+        self.is_initializing = self.holds_calls = False
+        self.initial_command: bytes | None = None
         self._kind = type(state.objects[""])
         self.version: int = self._kind._raftd_version
         self.costs = Costs()
@@ -203,7 +207,10 @@ class ObjectMachine(StateMachine):
 
     def frees_space(self, command: bytes) -> bool:
         # Removals may be waiting for it.
-        return command == self._last_due or self._abilities.frees_space(command)
+        is_awaited = command == self._last_due or (
+            self.holds_calls and command == self.initial_command
+        )
+        return is_awaited or self._abilities.frees_space(command)
 
     def _raftd_shortfall(self, members: list[frozenset[str]], features: frozenset[str]) -> str:
         return self._abilities.shortfall(members, features)
@@ -224,8 +231,8 @@ class ObjectMachine(StateMachine):
         return bool(self.state.unstored) and self.state.sends_initial_values
 
     def _raftd_waits_for_start(self, command: bytes) -> bool:
-        """Return whether a call must wait like those of this process, even if nothing is due."""
-        return self.is_initializing and self._abilities.may_use_unstored(command)
+        """Return whether a call must wait for the initial values, even if nothing is due."""
+        return self.holds_calls and self._abilities.may_use_unstored(command)
 
     def _raftd_unrecorded(self, command: bytes, members: list[frozenset[str]] | None) -> str:
         """Return what a command needs of the one that is due; empty if it need not wait."""
@@ -238,16 +245,12 @@ class ObjectMachine(StateMachine):
         """Return a command that has become due, now that the members have these features."""
         if not features_at(self.cluster_version).records_schemas:
             return None
-        self._last_due = self._due(tuple(members), entry_bytes, self.is_initializing)
+        self._last_due = self._due(tuple(members), entry_bytes)
         return self._last_due
 
-    def _find_due(
-        self, members: Sequence[frozenset[str]], entry_bytes: int, is_starting: bool
-    ) -> bytes | None:
+    def _find_due(self, members: Sequence[frozenset[str]], entry_bytes: int) -> bytes | None:
         command = recording.next_command(self.state, members, entry_bytes)
-        return command or initial.next_command(
-            self.state, members, entry_bytes, is_starting=is_starting
-        )
+        return command or initial.next_command(self.state, members, entry_bytes)
 
     # --- applying -----------------------------------------------------------------------------
 

@@ -197,7 +197,8 @@ def initial_values_command(
 ) -> bytes | None:
     """Return the command that stores these unstored attributes, or all, as far as they can be."""
     values = []
-    for path in sorted(state.unstored if paths is None else paths):
+    # One invalid name would get the whole command refused.
+    for path in sorted(filter(INITIAL_PATH.fullmatch, state.unstored if paths is None else paths)):
         value = shapes.unstored_value(state, path)
         if features.typed_values or not is_typed((value.items or value.row).encode()):
             values.append(value.as_utf8() if features.utf8_text else value)
