@@ -152,8 +152,15 @@ def outvoted_problem(member: int, index: int) -> Problem:
 
 def lag_advice(facts: Facts, member: int) -> str:
     """Return the advice for a member that lags."""
-    if failure := facts.lagging[member].failure:
-        return f"on node {member}: {failure.advice}"
+    lag = facts.lagging[member]
+    if lag.failure:
+        return f"on node {member}: {lag.failure.advice}"
+    if member == facts.leader != facts.node_id and not lag.blocks_commits:
+        # Only its reports are late: on a thin link they wait after its entries.
+        return (
+            f"check the speed of the link from leader {member} to node {facts.node_id}, and run "
+            "`raftctl health` on the leader"
+        )
     return (
         f"stop no other member until node {member} has caught up; if `raftctl progress` shows no "
         "progress, read its error log, and check its disk, its link and --snapshot-rate on the "
