@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Container, Iterator, Mapping, 
 from typing import Final, NamedTuple, Protocol
 
 from raft import Progress, StateRole
-from raft.eraftpb import ConfState, member_ids
+from raft.eraftpb import ConfState, Message, MsgHeartbeat, member_ids
 from raftd.consensus.causes import Cause, Problem
 from raftd.consensus.context import NodeContext
 from raftd.consensus.facts import Facts, MemberStatus
@@ -148,6 +148,7 @@ class ClusterView:
         self._refusal_named_members = False  # If not, `reported_config` may predate the removal.
         self._linked: set[int] = set()
         self._doubts_leader_until = 0.0  # It has failed a request that gave it enough time.
+        self._ignored_leader_until = 0.0  # Until then, an ignored heartbeat shows a live leader.
 
     @property
     def status(self) -> MemberStatus:
@@ -343,6 +344,17 @@ class ClusterView:
             self.reports.report_soon()
         self._linked = linked
 
+    def ignored(self, messages: Sequence[Message]) -> None:
+        """Note the ignored messages of a non-member: it may lead a later configuration."""
+        if any(one.msg_type == MsgHeartbeat and one.term >= self.term for one in messages):
+            context = self._context
+            self._ignored_leader_until = context.loop.time() + context.config.election_timeout
+
+    def _hears_other_leader(self) -> bool:
+        if self.leader:
+            return self.leader != self.id
+        return self._context.loop.time() < self._ignored_leader_until
+
     def missing(self) -> dict[int, str]:
         """Return the members that are not connected, each with the reason."""
         return {
@@ -373,6 +385,7 @@ class ClusterView:
             status=self.status,
             config=self.configuration(),
             leader=self.last_leader if names_lost_leader else self.leader,
+            led_by_later_voters=self._hears_other_leader() and self.sync.missed_voters(),
             has_had_leader=self.has_had_leader,
             commits=not self._raft.is_leader() or self._raft.committed_in_own_term(),
             missing=missing,

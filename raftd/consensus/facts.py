@@ -29,6 +29,8 @@ class Facts:
     status: MemberStatus
     config: ConfState  # The latest known configuration.
     leader: int = 0  # 0 if unknown. On a member, it is either connected or in `missing`.
+    # This node has missed a change of voters, and hears a leader, which it may not follow yet.
+    led_by_later_voters: bool = False
     commits: bool = True  # If this node leads: whether it has committed an entry of its term.
     # Disconnected members, each with the reason.
     missing: Mapping[int, str] = field(default_factory=dict)

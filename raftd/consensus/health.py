@@ -101,8 +101,19 @@ def why_not_serving(facts: Facts) -> Problem | None:
         reason = why_no_leader(facts)
         text = f"node {facts.node_id} has received no data yet; {reason.text}"
         return replace(reason, cause=Cause.FIRST_START, what=text)
+    return _catching_up(facts)
+
+
+def _lacks_entries(facts: Facts) -> bool:
     lag = facts.lagging.get(facts.node_id)
-    if lag is not None and lag.blocks_commits and _working_leader(facts) not in (0, facts.node_id):
+    return lag is not None and lag.blocks_commits
+
+
+def _catching_up(facts: Facts) -> Problem | None:
+    """Return this node's lag, if the cluster serves without it."""
+    if _lacks_entries(facts) and (
+        facts.led_by_later_voters or _working_leader(facts) not in (0, facts.node_id)
+    ):
         return next(one for one in _lag_reasons(facts) if one.cause is Cause.CATCHING_UP)
     return None
 
@@ -188,6 +199,9 @@ def _working_leader(facts: Facts) -> int:
     if facts.leader == facts.node_id:
         has_quorum = all(len(up) >= majority(len(voters)) for voters, up in _majorities(facts))
         works = facts.commits and has_quorum
+    elif facts.led_by_later_voters and _lacks_entries(facts):
+        # The former voters say nothing of its quorum. Without one, the leader steps down.
+        return 0 if facts.leader in facts.missing else facts.leader
     else:
         # The leader may reach a majority that this node does not. Without one it steps down, but
         # only after up to two election timeouts; until then its report tells.
@@ -426,7 +440,7 @@ def _waits_for_all_voters(facts: Facts) -> Problem | None:
 
 
 def why_no_leader(facts: Facts) -> Problem:
-    """Return why this node has no leader that commits entries."""
+    """Return why this node has no leader that commits entries, or cannot use it yet."""
     if facts.status is not MemberStatus.MEMBER:
         return _non_member_reason(facts)
     if facts.unmet:
@@ -442,6 +456,8 @@ def why_no_leader(facts: Facts) -> Problem:
             or "start the missing members; if this cluster existed before, the data of this node "
             "is lost, or its disk is not mounted: check --data-dir",
         )
+    if (lag := _catching_up(facts)) is not None:
+        return lag
     majorities = _majorities(facts)
     without_quorum = [(voters, up) for voters, up in majorities if len(up) < majority(len(voters))]
     if not without_quorum and facts.leader and facts.leader not in facts.missing:

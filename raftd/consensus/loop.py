@@ -142,6 +142,7 @@ class RaftLoop(NodeContext):
         if self.failed or self.cluster.unmet or peer_id in self._unheard:
             return
         if peer_id not in self.raft.prs.progress and self.raft.ignores(peer_id):
+            self.cluster.ignored(messages)
             return
         if self._leases:
             self._expire_lease_if_late()

@@ -281,6 +281,7 @@ class LostEntries:
             self._commit_growth(peer_id, _Place(report.growth_term, report.growth_index))
         if peer_id in self._raft.prs.progress:
             self._last_entries[peer_id] = _Place(report.term, report.index)
+            self._cluster.sync.heard_voters(peer_id, report.voters[: 2 * MEMBERS_MAX])
         if self._has_space_for(peer_id):
             self._ends[peer_id] = self._reported_end(report)
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])

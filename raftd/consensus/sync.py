@@ -9,7 +9,7 @@ knows from acknowledgements how much of the log each one has.
 """
 
 from collections import deque
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from raft import ProgressState, StateRole
@@ -65,6 +65,7 @@ class Sync:
         self._raft = context.raft
         self._samples: deque[_Sample] = deque()
         self._reports: dict[int, _Report] = {}
+        self._voters_of: dict[int, frozenset[int]] = {}  # As each member has reported them.
         # Each with the member's last entry at that time. Once it has more, the failure is over.
         self._snapshot_failures: dict[int, tuple[Problem, int]] = {}
         self._unmoved: dict[int, _Unmoved] = {}  # On a leader, for connected members.
@@ -116,9 +117,14 @@ class Sync:
         )
         self.sample()
 
+    def heard_voters(self, peer_id: int, voters: Iterable[int]) -> None:
+        """Record a member's report of its voters."""
+        self._voters_of[peer_id] = frozenset(voters)
+
     def forget(self, peer_id: int) -> None:
         """Forget a disconnected member. It must catch up before it counts again."""
         self._reports.pop(peer_id, None)
+        self._voters_of.pop(peer_id, None)
         self._unmoved.pop(peer_id, None)
 
     def snapshot_failed(self, member: int, reason: str, advice: str = "") -> None:
@@ -161,14 +167,28 @@ class Sync:
             needed = max(needed, start.furthest, *(one.first_applied for one in sources))
         if (applied := raft.raft_log.applied) < needed:
             return self._apply_lag(applied, self._furthest())
+        if self._missed_leader():  # All members that this node knows may have left.
+            return Lag(f"has not applied the addition of leader {raft.leader_id} yet")
         follows = raft.leader_id not in (0, raft.id)
         if follows and report is None and self._context.network.reachable(raft.leader_id):
             return Lag(f"does not know the position of leader {raft.leader_id} yet", False)
         return None
 
+    def missed_voters(self) -> bool:
+        """Return whether the cluster has voters other than those that this node has applied."""
+        voters, applied = self._raft.prs.voter_ids(), self._raft.raft_log.applied
+        return self._missed_leader() or any(
+            report.applied > applied and self._voters_of.get(member, voters) != voters
+            for member, report in self._reports.items()
+        )
+
+    def _missed_leader(self) -> bool:
+        raft = self._raft
+        return raft.leader_id not in (0, raft.id, raft.removed_leader, *raft.prs.ids())
+
     def stalled_index(self) -> int:
         """Return the first entry that has been uncommitted for a whole window; 0 if none."""
-        committed = self._committed()
+        committed = max(self._committed(), self._furthest())
         report = self._reports.get(self._raft.leader_id)
         if report is not None and report.stalled_index > committed:
             return report.stalled_index  # This node may not have received that entry.

@@ -5,14 +5,15 @@ import pytest
 from raft.eraftpb import MessageType
 from raftd.consensus.causes import Cause
 from raftd.consensus.health import judge, why_not_serving
+from raftwire.errors import Code
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.test_combined import cluster, done
 
 __all__ = ["cluster"]
 
 
-def lagging_under(run, monkeypatch, leader):
-    """Return the view of node 4, which follows ``leader`` but has missed the addition of node 5."""
+def withhold_entries(run, monkeypatch):
+    """Let node 4 receive only heartbeats; return its view."""
     node = run.world.nodes[4]
     core, view = type(node.raft), node.consensus.cluster
     step = core.step_follower
@@ -22,6 +23,12 @@ def lagging_under(run, monkeypatch, leader):
             step(raft, message, entries)
 
     monkeypatch.setattr(core, "step_follower", without_entries)
+    return view
+
+
+def lagging_under(run, monkeypatch, leader):
+    """Return the view of node 4, which follows ``leader`` but has missed the addition of node 5."""
+    view = withhold_entries(run, monkeypatch)
     done(run, 1, kind=Change.ADD, id=5, addr="host5", wait=True)
     if leader != 1:
         run.world.nodes[1].consensus.transfer_leader(leader)
@@ -49,3 +56,34 @@ def test_it_has_no_leader_and_still_lags_when_the_leader_dies(cluster, monkeypat
     health = judge(view.facts())
     assert (health.ready, health.leader, health.in_sync.count(4)) == (False, 0, 0)
     assert view.no_leader_error().message == health.reasons[0].text
+
+
+@pytest.mark.parametrize(
+    ("voters", "leader"), [([1, 2, 4], 1), ([1, 4, 5], 1), ([1, 4, 5], 5), ([4, 5, 6], 5)]
+)
+def test_it_counts_no_quorum_among_former_voters(cluster, monkeypatch, voters, leader):
+    run = cluster(4)
+    view = withhold_entries(run, monkeypatch)
+    done(run, 1, kind=Change.CHANGE, voters=voters, addrs={k: f"host{k}" for k in voters if k > 4})
+    former = {1, 2, 3} - {*voters}
+    for member in former:
+        run.kill(member)
+    for member in {*voters} - {leader}:
+        if (node := run.world.nodes[member].consensus).is_leader:
+            node.transfer_leader(leader)
+    assert run.wait(20_000.0, lambda: view.leader == leader and former <= view.missing().keys())
+    assert run.wait(5000.0, lambda: why_not_serving(view.facts()))
+    reason, error = judge(view.facts()).reasons[0], view.no_leader_error()
+    assert reason.cause is Cause.CATCHING_UP
+    assert (error.code, error.message, error.hint) == (Code.NO_LEADER, reason.text, reason.advice)
+
+
+def test_it_takes_no_clients_while_it_ignores_a_live_leader(cluster, monkeypatch):
+    run = cluster(4)
+    view = lagging_under(run, monkeypatch, 1)
+    run.world.nodes[1].consensus.transfer_leader(5)
+    assert run.wait(5000.0, lambda: not view.leader)
+    assert why_not_serving(view.facts()).cause is Cause.CATCHING_UP
+    for member in (2, 3, 5):
+        run.kill(member)
+    assert run.wait(5000.0, lambda: not why_not_serving(view.facts()))

@@ -82,6 +82,7 @@ def random_facts(rng: Random) -> Facts:
         status=status,
         config=config,
         leader=leader,
+        led_by_later_voters=leader != node and rng.random() < 0.1,
         commits=leader != node or rng.random() < 0.9,
         missing=dict.fromkeys(missing, "connection refused"),
         lagging={k: rng.choice(LAGS) for k in some(rng, connected)},
@@ -129,6 +130,8 @@ def test_every_problem_has_a_text_and_advice(samples: list[Facts]) -> None:
             assert problem.what, facts
             assert problem.advice, facts
             assert facts.config.voters_outgoing or "member abort" not in problem.advice, facts
+        if refusal and refusal.cause is Cause.CATCHING_UP:
+            assert health.why_no_leader(facts) == refusal, facts
         assert health.knows_its_lag(facts) or not found.ready, facts
         assert not (found.ready and refusal and facts.has_data), facts
     assert causes == {*Cause}

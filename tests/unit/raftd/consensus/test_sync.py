@@ -22,7 +22,13 @@ class Bench:
         self.log.last_index = lambda: self.log.last
         state = StateRole.Leader if leader == 1 else StateRole.Follower
         self.raft = SimpleNamespace(
-            id=1, term=1, leader_id=leader, state=state, prs=prs, raft_log=self.log
+            id=1,
+            term=1,
+            leader_id=leader,
+            removed_leader=0,
+            state=state,
+            prs=prs,
+            raft_log=self.log,
         )
         loop, config = SimpleNamespace(time=lambda: self.now), SimpleNamespace(election_timeout=1.0)
         self.linked = {2, 3}
@@ -121,6 +127,21 @@ def test_an_entry_that_waits_a_window_for_its_commit_is_noticed():
     assert bench.sync.stalled_index() == 0
     bench.now += 2
     assert bench.sync.stalled_index() == 11
+
+
+def test_an_entry_that_another_member_has_applied_is_not_stalled():
+    bench = Bench(leader=2)
+    bench.log.last_index = lambda: 11
+    for _ in range(4):
+        bench.second(10, n3=10)
+    assert bench.sync.stalled_index() == 11
+    bench.second(10, n3=11)
+    assert bench.sync.stalled_index() == 0
+
+
+def test_a_leader_whose_reports_are_late_is_not_told_to_catch_up():
+    facts = Facts(1, 3, MemberStatus.MEMBER, FIVE, leader=2, lagging={2: UNKNOWN})
+    assert "link from leader 2 to node 1" in judge(facts).reasons[0].advice
 
 
 FIVE = ConfState(voters=[1, 2, 3, 4, 5])
