@@ -9,6 +9,7 @@ import os
 import subprocess
 import sys
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,8 +18,6 @@ from unittest.mock import patch
 from raftctl.cli import run
 from tests.harness import answers, forking
 from tests.harness.processes import Node, environment
-
-_FORKING = SimpleNamespace(Popen=forking.ForkedTool, PIPE=subprocess.PIPE)
 
 
 @dataclass
@@ -47,12 +46,14 @@ def run_ctl(*args: str, stdin: bytes = b"", forks: bool = True) -> Ran:
     """
     out = io.TextIOWrapper(io.BytesIO(), "utf-8")
     err = io.TextIOWrapper(io.BytesIO(), "utf-8", "backslashreplace")
-    before = sys.stdin
+    before, variables = sys.stdin, environment()
+    start = forking.ForkedTool if forks else partial(subprocess.Popen, env=variables)
     sys.stdin = io.TextIOWrapper(io.BytesIO(stdin), "utf-8")
     try:
         with (
-            patch.dict(os.environ, environment(), clear=True),
-            patch("raftctl.launch.subprocess", _FORKING if forks else subprocess),
+            # Replaced, not changed: setenv crashes a thread of grpcio that is in getenv.
+            patch.object(os, "environ", variables),
+            patch("raftctl.launch.subprocess", SimpleNamespace(Popen=start, PIPE=subprocess.PIPE)),
             contextlib.redirect_stdout(out),
             contextlib.redirect_stderr(err),
         ):
