@@ -30,6 +30,8 @@ from tests.simulation.combined.mechanism import Mechanism
 from tests.simulation.engine.events import CALL
 
 _DUE_MS = 5000.0
+_REPORTS_MS = 2000.0
+"""The time for the next reports, when only a change of voters makes the witnesses a majority."""
 _LOOK_MS = 250.0
 _ALWAYS = 10**9
 
@@ -44,6 +46,7 @@ class Containment:
         self._copied = {}  # Members whose state is a copy that not all others have agreed with.
         self._in_step_since = 0.0
         self._incarnations = {}
+        self._voter_sets = {}  # Each with the last look at which it needed a majority.
         self._present = set()  # The members that ran undisturbed at the last look.
 
     def begin(self):
@@ -98,6 +101,7 @@ class Containment:
     def _look(self):
         run, world, now = self._run, self._world, self._run.now
         conf, since = world.checker.conf, {}
+        self._voter_sets |= dict.fromkeys(conf.quorums(), now)
         wrong = {node.id: node.wrong_since() for node in world.nodes.values() if node.up}
         for node_id, index in wrong.items():
             node = world.nodes[node_id]
@@ -126,7 +130,8 @@ class Containment:
         """Return whether a majority has a digest at ``index``. None is kept across a start."""
         nodes = self._world.nodes
         able = {one for one in witnesses if nodes[one].began_at <= index <= nodes[one].applied}
-        return len(able) > 1 and has_majority(self._world.checker.conf.quorums(), able)
+        recent = [ids for ids, at in self._voter_sets.items() if at > self._run.now - _REPORTS_MS]
+        return len(able) > 1 and has_majority(recent, able)
 
     def _contradicting(self, node_id):
         """Return the sound voters that a wrong member could compare with for five seconds."""
