@@ -151,8 +151,7 @@ def values_command(state: State, paths: list[str]) -> bytes | None:
     related = [
         at
         for at in state.unstored.copy()
-        # A name that the command cannot express, as one with a dot, would be due for ever.
-        if state.row(at)
+        if state.row(at)  # A name with a dot leads to no row, and would be due for ever.
         if any(is_below(path, at) or is_below(at, path) for path in paths)
     ]
     return initial_values_command(state, features_at(SCHEMAS_VERSION), related)

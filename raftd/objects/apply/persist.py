@@ -180,6 +180,8 @@ def shapes_command(state: State, features: Features) -> bytes | None:
 
 def _as_known(values: list[shapes.Initial], features: Features) -> list[shapes.Initial]:
     """Return initial values in the form that the cluster version has, as far as it has one."""
+    # One invalid name would get the whole command refused.
+    values = [value for value in values if INITIAL_PATH.fullmatch(value.path)]
     if features.records_schemas:
         return values
 
@@ -197,8 +199,7 @@ def initial_values_command(
 ) -> bytes | None:
     """Return the command that stores these unstored attributes, or all, as far as they can be."""
     values = []
-    # One invalid name would get the whole command refused.
-    for path in sorted(filter(INITIAL_PATH.fullmatch, state.unstored if paths is None else paths)):
+    for path in sorted(state.unstored if paths is None else paths):
         value = shapes.unstored_value(state, path)
         if features.typed_values or not is_typed((value.items or value.row).encode()):
             values.append(value.as_utf8() if features.utf8_text else value)
