@@ -165,10 +165,6 @@ class MemberCode:
         records = self.unconfirmed() if self._node.is_leader else {}
         return [*self.features().values(), *records.values()]
 
-    def is_missing(self, name: str) -> bool:
-        """Return whether some member may lack a state machine."""
-        return any(self._applier.named(name).name not in each for each in self.possible())
-
     def unrecorded(self) -> Iterable[MemberSupport]:
         """Yield the changed features of as many members as one entry should hold."""
         recorded, total = self._applier.catalog.features, 0

@@ -1,7 +1,7 @@
 """Carries the calls of a replicated object to the node in the same process."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
@@ -33,8 +33,11 @@ from raftwire.steps import run_steps_async
 
 _RETRY_SECONDS: Final = 0.05
 
-_DOUBT_ELECTIONS: Final = 2
-"""How long a start waits for a member whose code is in doubt; it may be slow, or down."""
+_RETRY_SECONDS_MAX: Final = 0.25
+"""The longest pause between attempts that calls may be waiting for."""
+
+_POSTPONE_ELECTIONS: Final = 2
+"""How long a start waits for a member whose code is in doubt, or for a full leader's values."""
 
 
 class NodeLink(ObjectRoute):
@@ -61,7 +64,7 @@ class NodeLink(ObjectRoute):
         self._state = machine.state
         self._name = name
         self._prepared = asyncio.Event()
-        self._doubt_deadline = TermDeadline()
+        self._postpone_deadline = TermDeadline()
         self._commands = Memo[bytes | None](
             self._state, lambda make, version: make(self._state, features_at(version))
         )
@@ -121,31 +124,37 @@ class NodeLink(ObjectRoute):
     def prepare(self) -> "asyncio.Task[None]":
         """Start the task that stores the initial values from ``__init__`` in the cluster."""
         self._prepared, self._machine.is_initializing = asyncio.Event(), True
-        self._machine.holds_calls = self._state.sends_initial_values = True
+        self._machine.holds_calls = lambda: True
+        self._state.sends_initial_values = True
         return asyncio.create_task(self._prepare(), name=f"raftd object {self._machine.name}")
 
-    def _end_waiting(self, *, is_unusable: bool = False) -> None:
-        """Let ``ready()`` and reads return.
-
-        Args:
-            is_unusable: All calls are refused for now. They stay held, or they could overtake the
-                initial values when that ends.
-        """
+    def _end_waiting(self, holds_calls: Callable[[], bool] = lambda: False) -> None:
+        """Let ``ready()`` and reads return, and calls run while ``holds_calls`` returns False."""
         self._prepared.set()
-        self._machine.is_initializing, self._machine.holds_calls = False, is_unusable
+        self._machine.is_initializing, self._machine.holds_calls = False, holds_calls
+
+    def _watch_cluster(self) -> Callable[[], bool]:
+        """Return a test of whether the term or the members' code has changed since now.
+
+        Either may end a refusal of the initial values, and no call may overtake the next attempt.
+        """
+        member = self.access.running()
+        node, code = member.consensus, member.versions.code
+        before = node.raft.term, code.possible()
+        return lambda: (node.raft.term, code.possible()) != before
 
     async def _prepare(self) -> None:
-        access, is_missing = self.access, False
+        access = self.access
+        has_changed: Callable[[], bool] = bool
         while access.is_runnable:
             try:
                 versions = access.running().versions
                 await access.read_barrier(self.timeout)
                 await self._wait_for_rows()
-                code = versions.code
-                is_missing = code.is_missing(self._name)
+                code, has_changed = versions.code, self._watch_cluster()
                 if self._prepared.is_set() and code.unconfirmed() and code.due(self._name):
                     # It may be due only by a former process's connection; the leader can tell.
-                    self._end_waiting()
+                    self._end_waiting(has_changed)
                     await asyncio.sleep(_RETRY_SECONDS)
                     continue
                 stored_at = versions.current
@@ -161,25 +170,32 @@ class NodeLink(ObjectRoute):
                 else:
                     break
             except AdminError as error:
-                reason = error.details.get("reason")
-                is_lacking = reason == "lacks" or (reason == CODE_CHANGING and self._doubt_lasts())
-                may_last = is_lacking or not error.retryable
-                if may_last or error.code == Code.QUOTA:
-                    self._end_waiting(is_unusable=is_missing)
-                await asyncio.sleep(
-                    max(error.retry_after_ms / 1000, 1 if may_last else _RETRY_SECONDS)
-                )
+                await self._wait_to_retry(error, has_changed)
             except Exception:
                 if access.failure is None:
                     raise
         self._end_waiting()
 
-    def _doubt_lasts(self) -> bool:
-        """Note a refusal for code in doubt; return whether this term's wait for that has ended."""
+    async def _wait_to_retry(self, error: AdminError, has_changed: Callable[[], bool]) -> None:
+        seconds = max(error.retry_after_ms / 1000, _RETRY_SECONDS)
+        if not self._may_last(error):
+            await asyncio.sleep(min(seconds, _RETRY_SECONDS_MAX))
+            return
+        self._end_waiting(has_changed)
+        await asyncio.sleep(_RETRY_SECONDS)  # The next wait may end without yielding.
+        with suppress(TimeoutError, AdminError):
+            await self.access.wait_for(has_changed, max(seconds, 1))
+
+    def _may_last(self, error: AdminError) -> bool:
+        """Note a failed attempt; return whether the initial values are postponed for it."""
+        reason = error.details.get("reason")
+        if reason != CODE_CHANGING and error.code != Code.QUOTA:
+            return reason == "lacks" or not error.retryable
         if (member := self.access.member) is None:
             return False
         node = member.consensus
-        return node.loop.time() >= self._doubt_deadline.get(node, _DOUBT_ELECTIONS)
+        deadline = self._postpone_deadline.get(node, _POSTPONE_ELECTIONS)
+        return self._prepared.is_set() or node.loop.time() >= deadline
 
     async def _wait_for_rows(self) -> None:
         versions = self.access.running().versions
@@ -188,7 +204,8 @@ class NodeLink(ObjectRoute):
         except AdminError as error:
             if error.retryable:
                 raise
-            self._end_waiting(is_unusable=bool(self._name))
+            # Calls of a named object are refused until the raise, and must not run first then.
+            self._end_waiting(lambda: bool(self._name))
             await self.access.wait_for(lambda: versions.current >= ROWS_VERSION)
 
     def _initial_commands(self) -> Iterator[bytes | None]:

@@ -263,7 +263,7 @@ class Stocked(Shop):
 
 
 def test_ready_waits_for_initial_values_through_a_brief_doubt(start, monkeypatch):
-    monkeypatch.setattr("raftd.embed.object_link._DOUBT_ELECTIONS", 1000)
+    monkeypatch.setattr("raftd.embed.object_link._POSTPONE_ELECTIONS", 1000)
     cluster = start(Shop, 2)
     cluster.sync()
     refusals, propose = [changing_error("")] * 3, CommandChecks.propose
@@ -363,7 +363,7 @@ def test_the_leader_decides_whether_a_doubting_follower_waits_for_values(start, 
 
 
 def test_a_member_serves_while_its_initial_values_are_in_doubt(start, monkeypatch):
-    monkeypatch.setattr("raftd.embed.object_link._DOUBT_ELECTIONS", 0.1)
+    monkeypatch.setattr("raftd.embed.object_link._POSTPONE_ELECTIONS", 0.1)
     cluster = start(Shop, 3)
     lead(cluster, 1)
     cluster.sync()

@@ -8,10 +8,12 @@ from unittest.mock import Mock
 import pytest
 
 import raftd
+import raftwire
 from raftd.embed import object_link
 from raftd.objects.apply.abilities import Abilities
 from raftd.objects.format import classes, instances
-from tests.embed.test_versions import lead
+from tests.embed.test_checks_of_leaders import Priced
+from tests.embed.test_versions import Shop, lead
 
 
 class Token(raftd.Replicated):
@@ -54,13 +56,47 @@ def test_no_call_overtakes_them_when_the_object_becomes_usable(
     assert {cluster.object(each, "token").value for each in (1, 2)} == {value}
 
 
-def test_an_invalid_name_does_not_postpone_the_other_values(start):
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_an_invalid_name_does_not_postpone_the_other_values(start, is_nested):
     class Odd(Token):
         def __init__(self):
             super().__init__()
-            setattr(self, "a\0", 1)
+            self.inner = Token()
+            setattr(self.inner if is_nested else self, "a\0", 1)
 
     assert "value" not in start(Odd)[1]._raftd.state.unstored
+
+
+@pytest.mark.parametrize(("change", "reason"), [("leader", "code_changing"), ("members", "lacks")])
+def test_no_call_overtakes_them_after_a_change_that_may_end_a_refusal(
+    start, monkeypatch, change, reason
+):
+    refusals = [raftd.AdminError("UNSUPPORTED", "", retryable=True, details={"reason": reason})]
+    cluster = start(Shop, 2, max_cluster_version=3)
+    store = object_link.NodeLink._store_initial_values
+
+    async def refuse(link):
+        if refusals:
+            raise refusals[-1]
+        await store(link)
+
+    monkeypatch.setattr(object_link, "_POSTPONE_ELECTIONS", 0)
+    monkeypatch.setattr(object_link.NodeLink, "_store_initial_values", refuse)
+    for each in (1, 2):
+        cluster.restart(each, Priced)
+    lead(cluster, 1)
+    cluster.sync()
+    refusals.append(raftd.AdminError("NO_LEADER", ""))  # The next attempt is slow.
+    if change == "leader":
+        lead(cluster, 2)
+    else:
+        with raftwire.Client(cluster.socket(1)) as client:
+            client.member_remove(2, force=True)
+    with pytest.raises(raftd.AdminError):
+        cluster[1].price.options(timeout=0.3)()
+    refusals.clear()
+    assert cluster[1].price() == cluster[1].amount
+    assert not cluster[1]._raftd.state.unstored
 
 
 @pytest.fixture(params=["attribute", "nested object"])

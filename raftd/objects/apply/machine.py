@@ -4,7 +4,7 @@ import json
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
 from raftd.objects.apply import admission, initial, recording
@@ -91,8 +91,8 @@ class ObjectMachine(StateMachine):
 
     Attributes:
         is_initializing: The node is about to store the initial values, or get another member's.
-        holds_calls: Calls that may reach unstored values must wait. This outlasts
-            ``is_initializing`` while the cluster cannot use the object at all.
+        holds_calls: Returns whether calls that may reach unstored values must wait for an attempt
+            to store them.
         initial_command: The command for those values that this node is proposing.
     """
 
@@ -100,7 +100,8 @@ class ObjectMachine(StateMachine):
         self.state = state
         self.name = name_of(state.objects[""])
         self.node_id = 0
-        self.is_initializing = self.holds_calls = False
+        self.is_initializing = False
+        self.holds_calls: Callable[[], bool] = lambda: False
         self.initial_command: bytes | None = None
         self._kind = type(state.objects[""])
         self.version: int = self._kind._raftd_version
@@ -208,7 +209,7 @@ class ObjectMachine(StateMachine):
     def frees_space(self, command: bytes) -> bool:
         # Removals may be waiting for it.
         is_awaited = command == self._last_due or (
-            self.holds_calls and command == self.initial_command
+            command == self.initial_command and self.holds_calls()
         )
         return is_awaited or self._abilities.frees_space(command)
 
@@ -232,7 +233,7 @@ class ObjectMachine(StateMachine):
 
     def _raftd_waits_for_start(self, command: bytes) -> bool:
         """Return whether a call must wait for the initial values, even if nothing is due."""
-        return self.holds_calls and self._abilities.may_use_unstored(command)
+        return self.holds_calls() and self._abilities.may_use_unstored(command)
 
     def _raftd_unrecorded(self, command: bytes, members: list[frozenset[str]] | None) -> str:
         """Return what a command needs of the one that is due; empty if it need not wait."""
