@@ -252,7 +252,10 @@ class LostEntries:
         if ends and len(self._raft.prs.configuration.voters) == 1:
             end = max(end, self._acknowledged_before(rollback))
         growth = self._lost_growth() or _Place(0, 0)
+        config = self._raft.prs.to_conf_state()
         return LogReport(
+            applied_voters=config.voters,
+            applied_voters_outgoing=config.voters_outgoing,
             growth_term=growth.term,
             growth_index=growth.number,
             last_term=log.last_term(),
@@ -281,7 +284,7 @@ class LostEntries:
             self._commit_growth(peer_id, _Place(report.growth_term, report.growth_index))
         if peer_id in self._raft.prs.progress:
             self._last_entries[peer_id] = _Place(report.term, report.index)
-            self._cluster.sync.heard_voters(peer_id, report.voters[: 2 * MEMBERS_MAX])
+            self._cluster.sync.heard_voters(peer_id, report)
         if self._has_space_for(peer_id):
             self._ends[peer_id] = self._reported_end(report)
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])

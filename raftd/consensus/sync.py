@@ -9,12 +9,15 @@ knows from acknowledgements how much of the log each one has.
 """
 
 from collections import deque
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raft import ProgressState, StateRole
+from raft.eraftpb import ConfState
 from raftd.consensus.causes import Problem, write_refusal
 from raftd.consensus.context import NodeContext
+from raftwire.limits import MEMBERS_MAX
+from raftwire.proto.peer_pb2 import LogReport
 
 REPORT_SECONDS: Final = 3.5
 """How long a member's report stays valid. Members send one every second."""
@@ -49,6 +52,23 @@ class _Report(NamedTuple):
     stalled_index: int  # As reported by the member.
 
 
+class _Voters(NamedTuple):
+    """A member's applied voters. Release 0.3.0 adds those of unapplied changes."""
+
+    ids: set[int]
+    halves: list[set[int]]  # One unless joint; none from 0.3.0.
+
+    def replaces(self, config: ConfState) -> bool:
+        """Return whether other nodes vote, or a majority of ``config`` is no longer needed."""
+        own = _halves(config.voters, config.voters_outgoing)
+        has_ended = bool(self.halves) and any(half not in self.halves for half in own)
+        return has_ended or self.ids != set().union(*own)
+
+
+def _halves(*lists: Sequence[int]) -> list[set[int]]:
+    return [{*voters[:MEMBERS_MAX]} for voters in lists if voters]
+
+
 class _Unmoved(NamedTuple):
     """A follower that lacks entries has been at this match index since this time."""
 
@@ -65,7 +85,7 @@ class Sync:
         self._raft = context.raft
         self._samples: deque[_Sample] = deque()
         self._reports: dict[int, _Report] = {}
-        self._voters_of: dict[int, frozenset[int]] = {}  # As each member has reported them.
+        self._voters_of: dict[int, _Voters] = {}  # As each member has reported them.
         # Each with the member's last entry at that time. Once it has more, the failure is over.
         self._snapshot_failures: dict[int, tuple[Problem, int]] = {}
         self._unmoved: dict[int, _Unmoved] = {}  # On a leader, for connected members.
@@ -117,9 +137,11 @@ class Sync:
         )
         self.sample()
 
-    def heard_voters(self, peer_id: int, voters: Iterable[int]) -> None:
+    def heard_voters(self, peer_id: int, report: LogReport) -> None:
         """Record a member's report of its voters."""
-        self._voters_of[peer_id] = frozenset(voters)
+        halves = _halves(report.applied_voters, report.applied_voters_outgoing)
+        ids = set().union(*halves) or {*report.voters[: 2 * MEMBERS_MAX]}
+        self._voters_of[peer_id] = _Voters(ids, halves)
 
     def forget(self, peer_id: int) -> None:
         """Forget a disconnected member. It must catch up before it counts again."""
@@ -176,10 +198,11 @@ class Sync:
 
     def missed_voters(self) -> bool:
         """Return whether the cluster has voters other than those that this node has applied."""
-        voters, applied = self._raft.prs.voter_ids(), self._raft.raft_log.applied
+        config, applied = self._raft.prs.to_conf_state(), self._raft.raft_log.applied
         return self._missed_leader() or any(
-            report.applied > applied and self._voters_of.get(member, voters) != voters
+            self._voters_of[member].replaces(config)
             for member, report in self._reports.items()
+            if report.applied > applied and member in self._voters_of
         )
 
     def _missed_leader(self) -> bool:

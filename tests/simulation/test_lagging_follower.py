@@ -87,3 +87,43 @@ def test_it_takes_no_clients_while_it_ignores_a_live_leader(cluster, monkeypatch
     for member in (2, 3, 5):
         run.kill(member)
     assert run.wait(5000.0, lambda: not why_not_serving(view.facts()))
+
+
+@pytest.mark.parametrize(
+    ("voters", "end", "dead"), [([1, 2, 3, 4, 5], Change.FINALIZE, [2]), ([1, 4], Change.ABORT, [])]
+)
+def test_it_notices_the_end_of_a_change_that_no_voter_leaves(
+    cluster, monkeypatch, voters, end, dead
+):
+    run = cluster(4)
+    done(run, 1, kind=Change.BEGIN, voters=voters, addrs={k: f"host{k}" for k in voters if k > 4})
+    assert run.wait(5000.0, run.world.nodes[4].raft.is_in_membership_change)
+    view = withhold_entries(run, monkeypatch)
+    done(run, 1, kind=end)
+    for member in dead:
+        run.kill(member)
+    assert run.wait(5000.0, lambda: 4 in view.facts().lagging and [*view.missing()] == dead)
+    assert judge(view.facts()).reasons[0].cause is Cause.CATCHING_UP
+    assert why_not_serving(view.facts())
+
+
+def test_an_uncommitted_change_does_not_hide_the_lack_of_a_quorum(cluster, monkeypatch):
+    run = cluster(4)
+    view = withhold_entries(run, monkeypatch)
+    done(run, 1, kind=Change.ADD_LEARNER, id=5, addr="host5")
+    run.kill(2)
+    leader = run.world.nodes[1].consensus
+    leader.call(lambda: leader.raft.propose_membership_change(([1, 2, 3, 4, 5], [])))
+    assert leader.cluster.unapplied_changes()
+    assert run.wait(10_000.0, lambda: view.facts().stalled_index and 4 in view.facts().lagging)
+    assert view.no_leader_error().code == Code.NO_QUORUM
+    assert not why_not_serving(view.facts())
+
+
+def test_it_counts_the_old_majority_while_a_shrinking_needs_it(cluster, monkeypatch):
+    run = cluster(4)
+    view = withhold_entries(run, monkeypatch)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3])
+    assert run.wait(5000.0, lambda: why_not_serving(view.facts()))
+    run.kill(2)
+    assert run.wait(5000.0, lambda: view.no_leader_error().code == Code.NO_QUORUM)
