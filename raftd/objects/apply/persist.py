@@ -41,6 +41,7 @@ _FORMAT: Final = 2
 _FORMAT_AHEAD: Final = 3
 """The same, with a revision above the log index; code without batches would reuse revisions."""
 INITIAL_PATH: Final = re.compile(r"((?!__|_raftd)[^.\0]+(\.(?!$)|$))+")
+"""Any other path gets its whole command refused, and may lead to the row of another attribute."""
 
 
 def load_header(reader: Reader) -> tuple[int, bool]:
@@ -174,14 +175,13 @@ def checksum_of_items(transaction: ObjectTransaction, drafts: Drafts) -> int:
 def shapes_command(state: State, features: Features) -> bytes | None:
     """Return the command that records this member's nested objects; None if that is done."""
     parts = shapes.unrecorded(state) if features.records_shapes else []
+    parts = [part for part in parts if INITIAL_PATH.fullmatch(part.path)]
     known = [part.as_utf8() for part in _as_known(parts, features)]
     return initialize_command([], utf8=True, shapes=known) if known else None
 
 
 def _as_known(values: list[shapes.Initial], features: Features) -> list[shapes.Initial]:
     """Return initial values in the form that the cluster version has, as far as it has one."""
-    # One invalid name would get the whole command refused.
-    values = [value for value in values if INITIAL_PATH.fullmatch(value.path)]
     if features.records_schemas:
         return values
 
@@ -199,7 +199,7 @@ def initial_values_command(
 ) -> bytes | None:
     """Return the command that stores these unstored attributes, or all, as far as they can be."""
     values = []
-    for path in sorted(state.unstored if paths is None else paths):
+    for path in sorted(filter(INITIAL_PATH.fullmatch, state.unstored if paths is None else paths)):
         value = shapes.unstored_value(state, path)
         if features.typed_values or not is_typed((value.items or value.row).encode()):
             values.append(value.as_utf8() if features.utf8_text else value)
