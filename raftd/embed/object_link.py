@@ -177,14 +177,15 @@ class NodeLink(ObjectRoute):
         self._end_waiting()
 
     async def _wait_to_retry(self, error: AdminError, has_changed: Callable[[], bool]) -> None:
+        access = self.access
         seconds = max(error.retry_after_ms / 1000, _RETRY_SECONDS)
         if not self._may_last(error):
             await asyncio.sleep(min(seconds, _RETRY_SECONDS_MAX))
             return
         self._end_waiting(has_changed)
         await asyncio.sleep(_RETRY_SECONDS)  # The next wait may end without yielding.
-        with suppress(TimeoutError, AdminError):
-            await self.access.wait_for(has_changed, max(seconds, 1))
+        with suppress(TimeoutError):
+            await access.wait_for(lambda: not access.is_runnable or has_changed(), max(seconds, 1))
 
     def _may_last(self, error: AdminError) -> bool:
         """Note a failed attempt; return whether the initial values are postponed for it."""

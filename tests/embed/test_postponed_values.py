@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from dataclasses import make_dataclass
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -147,3 +147,14 @@ def test_a_further_attempt_reads_no_item(waiting, monkeypatch):
     lacking.clear()
     link.access.wait(link._store_initial_values())
     assert not site._raftd.state.unstored
+
+
+def test_the_wait_for_another_attempt_ends_quietly_if_the_node_fails(start):
+    link = start(Token)[1]._raftd.state.link
+    refusal = raftd.AdminError("UNSUPPORTED", "", details={"reason": "lacks"})
+
+    async def fail_and_wait():
+        with patch.object(link.access, "failure", OSError()):
+            await link._wait_to_retry(refusal, bool)
+
+    link.access.wait(fail_and_wait())
