@@ -13,6 +13,7 @@ from raftd.objects.format.calls import join
 from raftd.objects.format.features import applying
 from raftd.objects.format.namespaces import defined_in
 from raftd.objects.state import access
+from raftd.objects.state.absorb import check_names
 from raftd.objects.state.base import (
     Place,
     Scope,
@@ -95,6 +96,7 @@ class Replicated(StateMachineMethods):
             return access.get_attribute(self, name)  # It raises, with the usual words.
 
         def __setattr__(self, name: str, value: Any) -> None:
+            check_names(self, (name,))
             binding = object.__getattribute__(self, "_raftd")
             if type(binding) is Scope:
                 if name[0] == "_" and name in layout(type(self)).local:
@@ -116,6 +118,7 @@ class Replicated(StateMachineMethods):
                 capture(place_of(self).state)
 
         def __delattr__(self, name: str) -> None:
+            check_names(self, (name,))
             binding = self._raftd
             if type(binding) is Scope:
                 # After ``in``, only the members on which a read has filled a cache get here.

@@ -24,6 +24,7 @@ from raftd.objects.state.base import (
     attributes_of,
     behind_proxy,
     in_call,
+    is_private,
     layout,
 )
 from raftd.objects.state.link import ObjectRoute
@@ -135,7 +136,7 @@ def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
         # Most are never replaced, and `await shop.stock.set.aio()` must not block for a request.
         if link.assigned.isdisjoint((name, _ANY_NAME)):
             return _own(instance, name)
-    elif is_state or not (name[0] == "_" or hasattr(kind, name)):
+    elif is_state or not (is_private(name) or hasattr(kind, name)):
         return _value(
             state, kind, path, *link.read(ObjectCall(ATTRIBUTE, parent, (name,), {}), True)
         )
@@ -149,7 +150,7 @@ def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
     try:
         found = link.read(call, True) if link.expects_node else link.read_once(call)
     except AttributeError:
-        if path in state.objects and name[0] != "_":
+        if path in state.objects and not is_private(name):
             raise
         return _own(instance, name)
     except AdminError:

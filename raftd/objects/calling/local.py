@@ -11,7 +11,15 @@ from raftd.objects.format.features import applying, using
 from raftd.objects.format.tables import Table
 from raftd.objects.state.absorb import absorb
 from raftd.objects.state.access import guard_assignments
-from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
+from raftd.objects.state.base import (
+    Place,
+    Stateful,
+    assign,
+    attributes_of,
+    dict_of,
+    is_private,
+    layout,
+)
 from raftd.objects.state.captured import forget_unused, note_replaced
 from raftd.objects.state.link import ObjectRoute, Pause
 from raftd.objects.state.private import duplicate, inner_values, note_initial_private, reachable
@@ -76,7 +84,7 @@ def clone(instance: R) -> R:
 
     for copy in copies.values():
         for name, value in attributes_of(copy).items():
-            if name[0] == "_":
+            if is_private(name):
                 # A container with partials stays shared, so that the program can add listeners.
                 place_of(result).state.partials |= {
                     each: duplicate(each, name, copy_of, ordered=False)
@@ -101,7 +109,7 @@ def _clone(instance: R, copies: dict[int, Stateful]) -> R:
         if join(path, name) in state.objects:
             assign(copy, name, _clone(value, copies))
         else:
-            assign(copy, name, value if name[0] == "_" else deepcopy(value))
+            assign(copy, name, value if is_private(name) else deepcopy(value))
     return copy
 
 

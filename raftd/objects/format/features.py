@@ -41,6 +41,7 @@ class Features:
     shortens_failures: bool  # Only the class of an exception counts; see `batch.remembered`.
     equates_failures: bool  # All exceptions have one digest: a release may raise another class.
     digests_once: bool  # A repeated result is not in the digest: some members may not have kept it.
+    checks_names: bool  # Assigning or deleting an empty name raises TypeError, not IndexError.
     in_entry: bool  # False for a caller, a reader, and an object without a node.
 
     @property
@@ -62,6 +63,7 @@ _TYPES: Final = replace(
     shortens_failures=False,
     equates_failures=False,
     digests_once=False,
+    checks_names=False,
 )
 
 OUTSIDE: Final = replace(_ALL, utf8_text=False, tries_encode=False, in_entry=False)

@@ -152,7 +152,7 @@ class Validators:
         self._by_fields: dict[tuple[Any, ...], Any] = {(): own}
 
     def __getattr__(self, name: str) -> Any:
-        if name[0] == "_":
+        if name[:1] == "_":
             raise AttributeError(name)
         fields = tuple(
             (kind, each) for kind in self._configs for each in self._differing(kind).items()

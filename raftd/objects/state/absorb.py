@@ -1,6 +1,6 @@
 """Finds what has changed in the objects that a call has run on, and writes it to the drafts."""
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
@@ -82,6 +82,15 @@ def absorb(transaction: ObjectTransaction, instance: Stateful, path: str) -> Non
             transaction.stores_lent = True
 
 
+def check_names(instance: Stateful, names: Container[str]) -> None:
+    """Raise Unstorable for an empty name, which no path can express."""
+    if "" in names and applying.features.checks_names:
+        raise Unstorable(
+            f"{type(instance).__name__} cannot have an attribute with an empty name; keep such"
+            " keys in a dict"
+        )
+
+
 class _Collector:
     def __init__(self, transaction: ObjectTransaction, root: Stateful) -> None:
         self.found: list[_Attribute] = []
@@ -98,6 +107,7 @@ class _Collector:
         if new and self._tracks_private and isinstance(binding, Scope):
             self._take_along(instance, binding, path)
         values = attributes_of(instance)
+        check_names(instance, values)
         declared = layout(type(instance))
         for name in declared.local:
             values.pop(name, None)

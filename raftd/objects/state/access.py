@@ -647,7 +647,7 @@ def _assign_in_call(kind: Any, instance: Stateful, name: str, *value: Any) -> bo
     place = _own(instance := behind_proxy(instance), "_raftd")
     if type(place) is not Place or (copy := _working_copy(instance)) is None:
         return False
-    if name[0] == "_" and place.state.row_of(place.path, name) is None:
+    if name[:1] == "_" and place.state.row_of(place.path, name) is None:
         return False
     if value and isinstance(value[0], Stateful):
         moved = in_call(behind_proxy(value[0]))  # It may be a nested object.

@@ -217,6 +217,11 @@ def attributes_of(instance: Stateful) -> dict[str, Any]:
     return found
 
 
+def is_private(name: object) -> bool:
+    """Return whether a name begins with ``_``; a key of ``vars`` may be empty, or no string."""
+    return isinstance(name, str) and name[:1] == "_"
+
+
 def assignment(instance: Stateful, name: str, value: Any) -> tuple[Any, ...]:
     """Return a built-in function and its arguments, which set an attribute without any hook."""
     slot = layout(type(instance)).slots.get(name)

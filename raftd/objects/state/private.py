@@ -37,7 +37,15 @@ from raftd.objects.format.placeholders import Unknown, meaning
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet
 from raftd.objects.state import subclasses
-from raftd.objects.state.base import Place, Stateful, assign, attributes_of, dict_of, layout
+from raftd.objects.state.base import (
+    Place,
+    Stateful,
+    assign,
+    attributes_of,
+    dict_of,
+    is_private,
+    layout,
+)
 from raftd.objects.state.state import State
 
 Own = Callable[[Stateful], Stateful | None]
@@ -184,7 +192,7 @@ def note_initial_private(state: State) -> None:
         state.initial_private[path] = {
             name: Fingerprint(value, partial(is_in, state), identities=False)
             for name, value in values.items()
-            if name[0] == "_" and name not in layout(type(state.prototypes[path])).local
+            if is_private(name) and name not in layout(type(state.prototypes[path])).local
         }
 
 

@@ -35,6 +35,7 @@ from raftd.objects.state.base import (
     attributes_of,
     class_at,
     dict_of,
+    is_private,
     layout,
     removal,
 )
@@ -144,7 +145,7 @@ def _note_used_caches(transaction: ObjectTransaction) -> None:
         used = {
             (path, name)
             for name in fetched | assigned
-            if name[0] == "_" or name in class_values(kind) or name in layout(kind).caches
+            if is_private(name) or name in class_values(kind) or name in layout(kind).caches
         }
         if "__dict__" in fetched:  # It may have looked for an attribute that only reads create.
             used.update(
@@ -329,7 +330,7 @@ class _Update:
         state.read_aids.pop((path, name), None)
         state.handed_out.discard((path, name))
         state.tied_properties.discard((path, name))
-        if name[0] == "_" and name not in state.shadowed.setdefault(path, {}):
+        if is_private(name) and name not in state.shadowed.setdefault(path, {}):
             own = state.untraced.pop((path, name), None)
             state.shadowed[path][name] = self._value(instance, name) if own is None else own
         if row.startswith(OBJECT):
@@ -368,11 +369,13 @@ class _Update:
             state.read_aids.pop((path, name), None)
             state.traces.pop((path, name), None)
             self._set(instance, name, *untraced)
-            if name[0] != "_":  # Calls would get the value of the class, which is still filled.
+            if not is_private(
+                name
+            ):  # Calls would get the value of the class, which is still filled.
                 state.untraced[path, name] = tuple(Saved(each).copy for each in untraced)
         state.tied_properties.discard((path, name))
         value = self._value(instance, name) if name in layout(type(instance)).caches else ()
-        if value and (name[0] != "_" or not survives_reset(state, (path, name), *value)):
+        if value and (not is_private(name) or not survives_reset(state, (path, name), *value)):
             self._set(instance, name)
 
     def bind(self, path: str, instance: Stateful) -> None:
@@ -383,7 +386,7 @@ class _Update:
         state.objects[path] = instance
         dict_of(instance)["_raftd"] = Place(state, path)
         for name in attributes_of(instance):
-            if name[0] != "_" and name not in rows:
+            if not is_private(name) and name not in rows:
                 self._set(instance, name)
         for name in layout(type(instance)).caches - rows.keys():
             self.reset(path, name)

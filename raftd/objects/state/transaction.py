@@ -23,6 +23,7 @@ from raftd.objects.state.base import (
     assign,
     attributes_of,
     dict_of,
+    is_private,
     layout,
 )
 from raftd.objects.state.captured import Originals
@@ -141,7 +142,7 @@ class ObjectTransaction:
                 values[name] = value
         # Private attributes are copied on first access, but a class attribute would hide these.
         for name in list(dict_of(original)):
-            if name[0] == "_" and name != "_raftd" and name not in rows and hasattr(kind, name):
+            if name != "_raftd" and name not in rows and is_private(name) and hasattr(kind, name):
                 self.borrow(instance, name)
         if applying.features.tracks_private:
             if declared.has_own_getattr:
@@ -166,7 +167,7 @@ class ObjectTransaction:
         own = attributes_of(original)
         if (untraced := self.state.untraced.get((scope.path, name))) is not None:
             own = {name: untraced[0]} if untraced else {}
-        if name[:1] != "_" or name not in own or self.row_of(scope.path, name) is not None:
+        if not is_private(name) or name not in own or self.row_of(scope.path, name) is not None:
             return
         if name in layout(type(original)).caches and not caches.is_lent(
             self.state, (scope.path, name), own[name], self.where(join(scope.path, name))

@@ -1,0 +1,68 @@
+"""A name that no attribute can have neither stops a member nor makes it differ."""
+
+import pytest
+
+import raftd
+
+
+class Part(raftd.Replicated):
+    pass
+
+
+class Form(raftd.Replicated):
+    def __init__(self):
+        self.calls, self.part, self._memo = 0, Part(), []
+
+    @raftd.replicated
+    def run(self, code):
+        self.calls += 1
+        exec(code)
+
+    @raftd.readonly
+    def fill(self):
+        self._memo.append(1)
+
+
+CHANGES = ["setattr(self, '', 1)", "delattr(self, '')", "vars(self)[''] = 1"]
+
+
+@pytest.mark.parametrize("code", CHANGES)
+def test_an_empty_name_is_refused_without_a_node(code):
+    with pytest.raises(TypeError, match=r"Form .* empty name"):
+        exec(f"{code}; self.run('')", {"self": Form()})
+
+
+@pytest.mark.parametrize(("version", "error"), [(3, IndexError), (4, TypeError)])
+def test_a_call_raises_the_error_of_its_cluster_version(start, version, error):
+    form = start(Form, max_cluster_version=version)[1]
+    for code in (*CHANGES, "self.part = Part(); vars(self.part)[''] = 1"):
+        with pytest.raises(error):
+            form.run(code)
+    assert form.calls == 0
+
+
+def test_an_empty_name_can_be_looked_up(start):
+    cluster = start(Form)
+    cluster[1].fill()  # Only some members may have done so.
+    cluster[1].run("assert not hasattr(self, '')")
+    with raftd.ObjectClient(cluster.socket(1)) as client:
+        client.connect(proxy := Form())
+        assert not hasattr(proxy, "")
+        assert not hasattr(proxy.part, "")
+
+
+@pytest.mark.parametrize("key", ["", 1])
+def test_a_key_in_the_vars_of_one_process_does_not_reach_calls(start, key):
+    form = start(Form)[1]
+    vars(form)[key] = vars(form.part)[key] = 1
+    form.run("self.part = Part()")
+    assert form.calls == 1
+
+
+def test_a_name_is_not_taken_for_the_path_of_a_collection(start):
+    class Odd(raftd.ReplicatedDict):
+        def __init__(self):
+            super().__init__()
+            setattr(self, ".items", id(self))
+
+    start(Odd, 2)[1].set("a", 1)
