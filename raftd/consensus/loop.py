@@ -523,6 +523,7 @@ class RaftLoop(NodeContext):
         """Carry out one Ready. If that makes another one ready, it is for the next turn."""
         ready = self.raw.ready()
         if self.raft.membership_log:
+            self.lost_entries.note_growth()
             self._driver.hold_back_change(ready)
         applied = self._driver.carry_out(ready)
         if ready.soft_state is not None:
@@ -578,8 +579,6 @@ class RaftLoop(NodeContext):
 
     def _flush(self) -> None:
         """Make the writes durable: here while the disk is fast, otherwise in a thread."""
-        if self.raft.membership_log:
-            self.lost_entries.note_growth()
         mark = self._driver.begin_sync()
         if self._unheard:
             self._heard_after_flush = frozenset(self._unheard)

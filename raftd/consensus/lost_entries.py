@@ -26,6 +26,8 @@ from typing import Final, NamedTuple
 
 from raft import Compacted, MessageRefused
 from raft.eraftpb import (
+    AddNode,
+    ConfChange,
     Message,
     MsgAppend,
     MsgHeartbeat,
@@ -130,20 +132,37 @@ class LostEntries:
     def note_growth(self) -> None:
         """Record the entry by which other nodes vote, if this one has voted alone. Blocks.
 
-        Call it before a Finalize is acknowledged, and before a configuration is used.
+        Call it before a Finalize is acknowledged, before a peer is told that a change is committed,
+        and before a configuration is used.
         """
         raft, own = self._raft, {self._context.id}
         is_only_voter = raft.prs.configuration.voters == own
-        grows = (self._was_only_voter or is_only_voter) and raft.prs.voter_ids() != own
-        self._was_only_voter = is_only_voter
-        if not grows or self._lost_voters():
+        may_grow, self._was_only_voter = self._was_only_voter or is_only_voter, is_only_voter
+        if not may_grow or self._lost_voters():
+            return
+        added = self._committed_additions()
+        voters = set(raft.prs.voter_ids()).union(*added.values())
+        if voters == own:
             return
         ends = self._context.unapplied("FINALIZE")
-        index = max(raft.prs.config_index, raft.raft_log.first_index() - 1, *ends)
-        growth = Growth(*self._place(index), sorted(raft.prs.voter_ids()))
-        if growth != self._growth:
+        index = max(raft.prs.config_index, raft.raft_log.first_index() - 1, *ends, *added)
+        growth = Growth(*self._place(index), sorted(voters))
+        # A node that catches up passes earlier growths again.
+        if self._growth is None or growth[:2] > self._growth[:2]:
             self._growth = growth
             save_growth(self._kv, growth)
+
+    def _committed_additions(self) -> dict[int, frozenset[int]]:
+        """Return the other voters that committed, unapplied entries name, by index."""
+        log, found = self._raft.raft_log, {}
+        for change in self._raft.membership_log:
+            voters = change.ids - change.learners - {0, self._context.id}
+            if voters and change.index <= log.committed:
+                (entry,) = log.slice(change.index, change.index + 1)
+                is_begin = change.kind.name == "BEGIN"
+                if is_begin or ConfChange.FromString(entry.data).change_type == AddNode:
+                    found[change.index] = voters
+        return found
 
     def _lost_growth(self) -> _Place | None:
         """Return the recorded entry if this incomplete log does not reach it."""

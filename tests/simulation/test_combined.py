@@ -216,6 +216,34 @@ def test_the_first_voter_does_not_lead_alone_after_it_has_lost_the_growth(cluste
     assert run.wait(20_000.0, lambda: not run.world.nodes[1].marked)
 
 
+@pytest.mark.parametrize(
+    "asked",
+    [{"kind": Change.PROMOTE, "id": 2}, {"kind": Change.BEGIN, "voters": [1, 2]}],
+    ids=["promote", "begin"],
+)
+def test_a_growth_is_recorded_before_its_commit_is_sent(cluster, asked):
+    run = cluster(1, delay_ms=10.0)
+    first, second = run.world.nodes[1], run.world.nodes[2]
+    done(run, 1, kind=Change.ADD_LEARNER, id=2, addr="host2")
+    run.wait(2000.0)
+    first.note_end()
+
+    def flush_all_but_the_commit(flush=first.engine._flush):
+        if all(one.index > first.raft.raft_log.committed for one in first.raft.membership_log):
+            flush()
+
+    first.engine._flush = flush_all_but_the_commit
+    ask(run.world, 1, 10.0, member_change=Change(**asked))
+    assert run.wait(5000.0, second.raft.promotable)
+    assert first.raft.prs.voter_ids() == {1}
+    run.kill(2)
+    lose_sector(run, 1)
+    run.world.start(1)
+    assert not run.wait(10_000.0, run.world.leader)
+    run.mend_all()
+    assert run.serves(20_000.0)
+
+
 def test_a_lost_growth_counts_beside_the_voters_of_an_unapplied_change(cluster):
     run = cluster(1)
     first = run.world.nodes[1]
