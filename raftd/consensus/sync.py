@@ -13,7 +13,6 @@ from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raft import ProgressState, StateRole
-from raft.eraftpb import ConfState
 from raftd.consensus.causes import Problem, write_refusal
 from raftd.consensus.context import NodeContext
 from raftwire.limits import MEMBERS_MAX
@@ -52,21 +51,13 @@ class _Report(NamedTuple):
     stalled_index: int  # As reported by the member.
 
 
-class _Voters(NamedTuple):
-    """A member's applied voters. Release 0.3.0 adds those of unapplied changes."""
-
-    ids: set[int]
-    halves: list[set[int]]  # One unless joint; none from 0.3.0.
-
-    def replaces(self, config: ConfState) -> bool:
-        """Return whether other nodes vote, or a majority of ``config`` is no longer needed."""
-        own = _halves(config.voters, config.voters_outgoing)
-        has_ended = bool(self.halves) and any(half not in self.halves for half in own)
-        return has_ended or self.ids != set().union(*own)
-
-
 def _halves(*lists: Sequence[int]) -> list[set[int]]:
     return [{*voters[:MEMBERS_MAX]} for voters in lists if voters]
+
+
+def _replaces(later: list[set[int]], own: list[set[int]]) -> bool:
+    """Return whether a majority of ``own`` is no longer needed, or other nodes vote."""
+    return any(half not in later for half in own) or set().union(*later) != set().union(*own)
 
 
 class _Unmoved(NamedTuple):
@@ -85,7 +76,8 @@ class Sync:
         self._raft = context.raft
         self._samples: deque[_Sample] = deque()
         self._reports: dict[int, _Report] = {}
-        self._voters_of: dict[int, _Voters] = {}  # As each member has reported them.
+        # Each member's applied voters: two sets if joint, none if it runs 0.3.0.
+        self._voters_of: dict[int, list[set[int]]] = {}
         # Each with the member's last entry at that time. Once it has more, the failure is over.
         self._snapshot_failures: dict[int, tuple[Problem, int]] = {}
         self._unmoved: dict[int, _Unmoved] = {}  # On a leader, for connected members.
@@ -139,9 +131,7 @@ class Sync:
 
     def heard_voters(self, peer_id: int, report: LogReport) -> None:
         """Record a member's report of its voters."""
-        halves = _halves(report.applied_voters, report.applied_voters_outgoing)
-        ids = set().union(*halves) or {*report.voters[: 2 * MEMBERS_MAX]}
-        self._voters_of[peer_id] = _Voters(ids, halves)
+        self._voters_of[peer_id] = _halves(report.applied_voters, report.applied_voters_outgoing)
 
     def forget(self, peer_id: int) -> None:
         """Forget a disconnected member. It must catch up before it counts again."""
@@ -198,12 +188,17 @@ class Sync:
 
     def missed_voters(self) -> bool:
         """Return whether the cluster has voters other than those that this node has applied."""
-        config, applied = self._raft.prs.to_conf_state(), self._raft.raft_log.applied
-        return self._missed_leader() or any(
-            self._voters_of[member].replaces(config)
-            for member, report in self._reports.items()
-            if report.applied > applied and member in self._voters_of
-        )
+        config = self._raft.prs.to_conf_state()
+        own = _halves(config.voters, config.voters_outgoing)
+        return self._missed_leader() or any(_replaces(one, own) for one in self._later_voters())
+
+    def _later_voters(self) -> list[list[set[int]]]:
+        """Return the voters of the members that are ahead of this node, the latest first."""
+        applied = self._raft.raft_log.applied
+        ahead = [(one.applied, k) for k, one in self._reports.items() if one.applied > applied]
+        return [
+            halves for _, k in sorted(ahead, reverse=True) if (halves := self._voters_of.get(k))
+        ]
 
     def _missed_leader(self) -> bool:
         raft = self._raft

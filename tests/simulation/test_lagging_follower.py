@@ -5,6 +5,7 @@ import pytest
 from raft.eraftpb import MessageType
 from raftd.consensus.causes import Cause
 from raftd.consensus.health import judge, why_not_serving
+from raftd.consensus.lost_entries import LostEntries
 from raftwire.errors import Code
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.test_combined import cluster, done
@@ -107,7 +108,19 @@ def test_it_notices_the_end_of_a_change_that_no_voter_leaves(
     assert why_not_serving(view.facts())
 
 
-def test_an_uncommitted_change_does_not_hide_the_lack_of_a_quorum(cluster, monkeypatch):
+@pytest.mark.parametrize(
+    "omitted", [(), ("applied_voters", "applied_voters_outgoing")], ids=["current", "0.3.0"]
+)
+def test_an_uncommitted_change_does_not_hide_the_lack_of_a_quorum(cluster, monkeypatch, omitted):
+    build = LostEntries.report
+
+    def report(lost_entries):
+        built = build(lost_entries)
+        for field in omitted:
+            built.ClearField(field)
+        return built
+
+    monkeypatch.setattr(LostEntries, "report", report)
     run = cluster(4)
     view = withhold_entries(run, monkeypatch)
     done(run, 1, kind=Change.ADD_LEARNER, id=5, addr="host5")
