@@ -377,6 +377,8 @@ class ClusterView:
         """Return this node's view of leader and majority, for the health check."""
         missing, reports = self.missing(), self.reports
         pending = {change.kind.name for change in self._raft.membership_log}
+        if self.sync.missed_finalize():
+            pending = (pending - {"ROLLBACK"}) | {"FINALIZE"}
         # A member that has missed the addition of its leader cannot list it as missing.
         names_lost_leader = self.last_leader in missing or self.status is MemberStatus.WAITING
         return Facts(

@@ -192,13 +192,17 @@ class Sync:
         own = _halves(config.voters, config.voters_outgoing)
         return self._missed_leader() or any(_replaces(one, own) for one in self._later_voters())
 
-    def _later_voters(self) -> list[list[set[int]]]:
-        """Return the voters of the members that are ahead of this node, the latest first."""
+    def missed_finalize(self) -> bool:
+        """Return whether this node is joint, but the cluster cannot return to its old voters."""
+        old = {*self._raft.prs.to_conf_state().voters_outgoing}
+        return bool(old) and any(halves[-1] != old for halves in self._later_voters())
+
+    def _later_voters(self) -> Iterator[list[set[int]]]:
+        """Yield the voters of each member that is ahead of this node; if joint, the old last."""
         applied = self._raft.raft_log.applied
-        ahead = [(one.applied, k) for k, one in self._reports.items() if one.applied > applied]
-        return [
-            halves for _, k in sorted(ahead, reverse=True) if (halves := self._voters_of.get(k))
-        ]
+        for member, report in self._reports.items():
+            if report.applied > applied and (halves := self._voters_of.get(member)):
+                yield halves
 
     def _missed_leader(self) -> bool:
         raft = self._raft

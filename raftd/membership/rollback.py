@@ -183,6 +183,12 @@ def _waits_for_absent(incomplete: Collection[int], absent: Collection[int]) -> A
 
 
 def _not_elected(node: RaftLoop, old: Collection[int]) -> AdminError:
+    if node.cluster.sync.missed_finalize():
+        return AdminError(
+            Code.CAMPAIGN_LOST,
+            f"node {node.id} cannot take the change back: other members have applied its end",
+            hint=node.cluster.no_leader_error().hint,
+        )
     missing = {k: why for k, why in node.cluster.missing().items() if k in old}
     running, incomplete = {*old} - missing.keys(), node.cluster.incomplete
     absent = {*missing, *(k for k in node.cluster.lost_voters if not node.cluster.reachable(k))}

@@ -1,4 +1,4 @@
-"""An abort that fails because of an incomplete log gives advice that works."""
+"""The advice for an abort works, also with incomplete logs and on a lagging member."""
 
 import pytest
 
@@ -178,3 +178,34 @@ def test_an_abort_without_an_old_majority_advises_no_other_campaign(cluster):
     run.wait(2000.0)
     error = change(run, 1, 30 * timeout, kind=Change.ABORT).error
     assert error.hint == "bring back a majority of the old voters"
+
+
+def miss_the_end(cluster, end, next_voters):
+    """Return nodes 2 and 3 without a quorum. Node 3 has missed the ``end`` of a growth to five."""
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3, 4, 5], addrs={4: "host4", 5: "host5"})
+    run.wait(2000.0)
+    run.kill(3)
+    done(run, 1, kind=end)
+    if next_voters:
+        done(run, 1, kind=Change.BEGIN, voters=next_voters)
+    run.wait(2000.0)
+    for node_id in 1, 4, 5:
+        run.kill(node_id)
+    run.mend_all(but=[1, 4, 5])
+    run.wait(3000.0)
+    return run
+
+
+@pytest.mark.parametrize("next_voters", [[], [1, 2, 3]])
+def test_a_member_that_has_missed_finalize_advises_no_abort(cluster, next_voters):
+    run = miss_the_end(cluster, Change.FINALIZE, next_voters)
+    advice = run.world.nodes[3].health().reasons[0].advice
+    assert advice == run.world.nodes[2].health().reasons[0].advice
+    assert "campaign" not in change(run, 3, 30.0, kind=Change.ABORT).error.hint
+
+
+def test_a_member_that_has_missed_a_rollback_advises_the_abort_of_the_next_change(cluster):
+    run = miss_the_end(cluster, Change.ABORT, [1, 4])
+    assert "raftctl member abort" in run.world.nodes[3].health().reasons[0].advice
+    assert done(run, 3, seconds=30.0, kind=Change.ABORT).after.voters == [1, 2, 3]
