@@ -54,8 +54,8 @@ class Leadership:
     def _start(self) -> None:
         if not self._tasks:
             self._tasks = [
-                asyncio.create_task(self._watch_terms(), name="raftd terms"),
-                asyncio.create_task(self._watch_jobs(), name="raftd handover"),
+                self._access.start_task(self._watch_terms(), "raftd terms"),
+                self._access.start_task(self._watch_jobs(), "raftd handover"),
             ]
 
     # --- terms --------------------------------------------------------------------------------
@@ -97,10 +97,9 @@ class Leadership:
         return term
 
     async def _watch_terms(self) -> None:
-        with suppress(Exception):  # The node has stopped; its failure is logged elsewhere.
-            while True:
-                await self._access.running().consensus.changed()
-                self._end_terms()
+        while True:
+            await self._access.running().consensus.changed()
+            self._end_terms()
 
     def _end_terms(self) -> None:
         current = self.term
@@ -140,24 +139,23 @@ class Leadership:
 
     async def _watch_jobs(self) -> None:
         """Hand leadership over after a resignation, and while a failed job has not restarted."""
-        with suppress(Exception):  # The node has stopped; its failure is logged elsewhere.
-            member = self._access.running()
-            consensus = member.consensus
+        member = self._access.running()
+        consensus = member.consensus
 
-            def unwanted() -> int:
-                term = consensus.leading_term
-                abstains = self._failed_jobs and consensus.cluster.best_successor()
-                return term if term <= self._resigned or abstains else 0
+        def unwanted() -> int:
+            term = consensus.leading_term
+            abstains = self._failed_jobs and consensus.cluster.best_successor()
+            return term if term <= self._resigned or abstains else 0
 
-            while True:
-                await self._access.wait_for(unwanted)
-                await self._pause(member)
-                if term := unwanted():
-                    self._resigned = term
-                    self._end_terms()
-                    await asyncio.sleep(0)  # Jobs in this loop are cancelled first.
-                    await _hand_over(member, term)
-                    self._by_request, self._last_handover = False, member.loop.time()
+        while True:
+            await self._access.wait_for(unwanted)
+            await self._pause(member)
+            if term := unwanted():
+                self._resigned = term
+                self._end_terms()
+                await asyncio.sleep(0)  # Jobs in this loop are cancelled first.
+                await _hand_over(member, term)
+                self._by_request, self._last_handover = False, member.loop.time()
 
     async def _pause(self, member: Member) -> None:
         now = member.loop.time()

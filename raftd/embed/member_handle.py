@@ -17,6 +17,7 @@ from raftd.service.answers import refused_by_machine
 from raftd.state_machine.applier import Applied, ApplyOutcome
 from raftd.storage.log_store import LogStore
 from raftd.storage.standing import load_standing
+from raftd.telemetry.logger import new_log
 from raftwire._transport._waits import BLOCK_MAX_S, new_rlock
 from raftwire.errors import AdminError, Code
 from raftwire.limits import REQUEST_TIMEOUT_MS_MAX
@@ -221,6 +222,21 @@ class MemberHandle:
         return await (work if self.in_own_thread else asyncio.wrap_future(self.submit(work)))
 
     # --- in the member's event loop -----------------------------------------------------------
+
+    def start_task(self, work: Coroutine[Any, Any, None], name: str) -> "asyncio.Task[None]":
+        """Start a task that nobody awaits, and log its exception.
+
+        asyncio would do so only when the task is freed, and never after ``cancel()``.
+        """
+        task = asyncio.create_task(work, name=name)
+        task.add_done_callback(self._task_ended)
+        return task
+
+    def _task_ended(self, task: "asyncio.Task[None]") -> None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None and self.is_runnable:  # Every wait raises once the node has stopped.
+            log = new_log(node=self.node_id, task=task.get_name())
+            log.error("background task failed", hint="restart the node", exc_info=error)
 
     async def propose(self, command: bytes, key: str, seconds: float, machine: str) -> bytes | None:
         """Return the result of a command; None if it is a repetition whose result was not kept."""

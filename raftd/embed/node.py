@@ -201,7 +201,7 @@ class Node:
         if self._member is not member:
             return  # It was closed meanwhile.
         watchdog = Watchdog(self._config, Notifier({}), member, self._log)
-        self._tasks.add(asyncio.create_task(watchdog.run(), name="raftd watchdog"))
+        self._tasks.add(self._access.start_task(watchdog.run(), "raftd watchdog"))
         # At the start, not at the first request: pip may have replaced the package by then.
         from raftd.web.metrics import Metrics
 

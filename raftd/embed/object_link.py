@@ -126,7 +126,7 @@ class NodeLink(ObjectRoute):
         self._prepared, self._machine.is_initializing = asyncio.Event(), True
         self._machine.holds_calls = lambda: True
         self._state.sends_initial_values = True
-        return asyncio.create_task(self._prepare(), name=f"raftd object {self._machine.name}")
+        return self.access.start_task(self._prepare(), f"raftd object {self._machine.name}")
 
     def _end_waiting(self, holds_calls: Callable[[], bool] = lambda: False) -> None:
         """Let ``ready()`` and reads return, and calls run while ``holds_calls`` returns False."""
@@ -171,9 +171,6 @@ class NodeLink(ObjectRoute):
                     break
             except AdminError as error:
                 await self._wait_to_retry(error, has_changed)
-            except Exception:
-                if access.failure is None:
-                    raise
         self._end_waiting()
 
     async def _wait_to_retry(self, error: AdminError, has_changed: Callable[[], bool]) -> None:

@@ -24,6 +24,7 @@ _BY_KIND: Final = {
         "stopped": "The shutdown is complete.",
         "raftd stops": "The daemon exits because of an error; gives the reason and the status.",
         "the node has failed": "An embedded node has stopped because of an error.",
+        "background task failed": "A task of an embedded node has raised; restart the node.",
         "where it happened": "The traceback of the preceding error.",
         "the state machine failed at a command": "The command is refused on every member.",
         "the state machine failed at a query": "The query is refused; logged once for each.",
