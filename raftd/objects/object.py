@@ -99,7 +99,7 @@ class Replicated(StateMachineMethods):
             check_names(self, (name,))
             binding = object.__getattribute__(self, "_raftd")
             if type(binding) is Scope:
-                if name[0] == "_" and name in layout(type(self)).local:
+                if name[:1] == "_" and name in layout(type(self)).local:
                     _set_local(binding, name, value)
                 binding.assigned.add(name)
                 object.__setattr__(self, name, value)
@@ -183,15 +183,16 @@ def _set_local(scope: Scope, name: str, *value: Any) -> None:
 
 def _check_writable(instance: Stateful, name: str) -> AbstractContextManager[None]:
     """Return the context in which to change an attribute outside a call; else AttributeError."""
+    is_public = name[0] != "_"  # Below cluster version 4, an empty name must fail here.
     place = (behind_proxy(instance) if is_read_by_its_node(instance) else instance)._raftd
     if not isinstance(place, Place):
         return nullcontext()
     state = place.state
     if isinstance(getattr(type(instance), name, None), property):
         return access.Watch(state, setter=name)
-    if name[0] != "_" and state.reader == get_ident():
+    if is_public and state.reader == get_ident():
         problem = "cannot be changed by a read-only method"
-    elif name[0] != "_" and (state.initial is not None or state.link.remote):
+    elif is_public and (state.initial is not None or state.link.remote):
         problem = "belongs to a node, so only a replicated method can change it"
     else:
         return nullcontext()

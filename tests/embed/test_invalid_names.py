@@ -12,6 +12,7 @@ class Part(raftd.Replicated):
 class Form(raftd.Replicated):
     def __init__(self):
         self.calls, self.part, self._memo = 0, Part(), []
+        self._listener = lambda: dict(vars(self))
 
     @raftd.replicated
     def run(self, code):
@@ -21,6 +22,13 @@ class Form(raftd.Replicated):
     @raftd.readonly
     def fill(self):
         self._memo.append(1)
+
+    def note(self, key):
+        self._memo.append(1)
+        vars(self.part).setdefault(key, 1)
+        return vars(self).setdefault(key, [self.calls])
+
+    noted = property(fset=note)
 
 
 CHANGES = ["setattr(self, '', 1)", "delattr(self, '')", "vars(self)[''] = 1"]
@@ -41,6 +49,14 @@ def test_a_call_raises_the_error_of_its_cluster_version(start, version, error):
     assert form.calls == 0
 
 
+def test_version_3_raises_at_the_released_point(start):
+    form = start(Form, max_cluster_version=3)[1]
+    with pytest.raises(ZeroDivisionError):  # Only the end of the call would find the name.
+        form.run("setattr(self, '', 1); 1 / 0")
+    form.run("self.part = Part(); pytest.raises(IndexError, setattr, self.part, '', 1)")
+    form.run("pytest.raises(IndexError, delattr, Part(), '')")
+
+
 def test_an_empty_name_can_be_looked_up(start):
     cluster = start(Form)
     cluster[1].fill()  # Only some members may have done so.
@@ -51,11 +67,29 @@ def test_an_empty_name_can_be_looked_up(start):
         assert not hasattr(proxy.part, "")
 
 
-@pytest.mark.parametrize("key", ["", 1])
+KEYS = ["", 1, None, b"a", ("a", 1)]
+
+
+@pytest.mark.parametrize("key", ["a", *KEYS])
+def test_a_read_may_keep_a_cache_under_any_key(start, key):
+    class Memo(Form):
+        @raftd.readonly
+        def get(self):
+            return self.note(key)
+
+    form = start(Memo)[1]
+    for calls, code in enumerate(["self._memo.clear()", "self.part = Part(); vars(self)"]):
+        assert form.get() == form.get() == [calls]
+        form.run(code)
+    form.noted = key
+    assert vars(form)[key] == [2]
+
+
+@pytest.mark.parametrize("key", KEYS)
 def test_a_key_in_the_vars_of_one_process_does_not_reach_calls(start, key):
     form = start(Form)[1]
     vars(form)[key] = vars(form.part)[key] = 1
-    form.run("self.part = Part()")
+    form.run("self._listener(); self.part = Part()")
     assert form.calls == 1
 
 

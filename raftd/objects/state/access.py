@@ -33,6 +33,7 @@ from raftd.objects.state.base import (
     behind_proxy,
     dict_of,
     in_call,
+    is_private,
     is_read_by_its_node,
     layout,
 )
@@ -384,8 +385,10 @@ def run_watched(state: State, read: Callable[[], Any]) -> Any:
         return read()
 
 
-def _is_plain(kind: type, name: str) -> bool:
+def _is_plain(kind: type, name: object) -> bool:
     """Return whether an attribute is assigned and deleted without any code of the program."""
+    if not isinstance(name, str):  # Only ``vars`` can assign such a key.
+        return False
     member = inspect.getattr_static(kind, name, None)
     return name in layout(kind).slots or not inspect.isdatadescriptor(member)
 
@@ -516,8 +519,14 @@ def _attributes(instance: Stateful, state: State, path: str) -> dict[str, Any]:
             _forget_aids(state, (path, name))
         return own
 
-    def get(name: str) -> Any:
-        return get_attribute(instance, name, lambda _, key: own[key])
+    def fetch(_: Stateful, name: str) -> Any:
+        return own[name]
+
+    def get(name: Any) -> Any:
+        if isinstance(name, str):
+            return get_attribute(instance, name, fetch)
+        reading = _watch_of(instance, state, (path, name))  # Any other key can only be a cache.
+        return reading.get(instance, (path, name), fetch) if reading else own[name]
 
     def assign(name: str, *value: Any) -> bool:
         if state.row_of(path, name) is not None:
@@ -527,10 +536,10 @@ def _attributes(instance: Stateful, state: State, path: str) -> dict[str, Any]:
             state.handed_out.add((path, name))
             return True
         is_cache = name in layout(type(instance)).caches
-        if watch is not None and watch._state is state and name[:1] != "_" and not is_cache:
+        if watch is not None and watch._state is state and not is_private(name) and not is_cache:
             return watch.set(instance, (path, name), value)
         # Any other is a cache, which only some members are filling now.
-        return name[:1] == "_" and not is_cache and intercept(instance, name, *value)
+        return is_private(name) and not is_cache and intercept(instance, name, *value)
 
     return Attributes(own, names, get, assign)
 
@@ -665,7 +674,11 @@ def _watch_of(instance: Stateful, state: State, key: Attribute) -> Watch | None:
     if watch is None or watch._state is not state or state.initial is None:
         return None
     kind: type = type(instance)
-    if name[:1] != "_" and name not in private.class_values(kind) and key not in state.untraced:
+    if (
+        not is_private(name)
+        and name not in private.class_values(kind)
+        and key not in state.untraced
+    ):
         return None
     declared = layout(kind)
     return None if name in declared.local or name in declared.caches else watch
