@@ -1,5 +1,7 @@
 """A name that no attribute can have neither stops a member nor makes it differ."""
 
+import dataclasses
+
 import pytest
 
 import raftd
@@ -93,10 +95,33 @@ def test_a_key_in_the_vars_of_one_process_does_not_reach_calls(start, key):
     assert form.calls == 1
 
 
+@raftd.storable
+@dataclasses.dataclass
+class Remark:
+    """With a schema in the log, each start adapts the values that are not stored."""
+
+    text: str = ""
+
+
+def test_a_name_is_not_taken_for_the_path_of_a_stored_value(start):
+    class Odd(Form):
+        def __init__(self):
+            super().__init__()
+            setattr(self, ".calls", Remark())
+
+    cluster = start(Odd)
+    cluster[1].run("")
+    cluster.restart(1)
+    cluster[1].run("")
+    assert cluster[1].calls == 2
+
+
 def test_a_name_is_not_taken_for_the_path_of_a_collection(start):
     class Odd(raftd.ReplicatedDict):
         def __init__(self):
             super().__init__()
             setattr(self, ".items", id(self))
 
-    start(Odd, 2)[1].set("a", 1)
+    odd = start(Odd, 2)[1]
+    odd.set("a", Remark())
+    assert odd["a"] == Remark()

@@ -204,9 +204,9 @@ def is_below(path: str, parent: str) -> bool:
 
 
 def row_at(tables: Mapping[str, Table], path: str) -> bytes | None:
-    """Return the row of the attribute at ``path``."""
+    """Return the row of the attribute at ``path``; None if its name has a dot."""
     parent, _, name = path.rpartition(".")
-    table = tables.get(parent)
+    table = None if path.startswith(".") else tables.get(parent)  # ".x" is not "x".
     return None if table is None else table.rows.get(name)
 
 
