@@ -140,7 +140,7 @@ class LostEntries:
         may_grow, self._was_only_voter = self._was_only_voter or is_only_voter, is_only_voter
         if not may_grow or self._lost_voters():
             return
-        added = self._committed_additions()
+        added = {index: ids for index, ids in self._committed_additions().items() if ids != own}
         voters = set(raft.prs.voter_ids()).union(*added.values())
         if voters == own:
             return
@@ -153,10 +153,10 @@ class LostEntries:
             save_growth(self._kv, growth)
 
     def _committed_additions(self) -> dict[int, frozenset[int]]:
-        """Return the other voters that committed, unapplied entries name, by index."""
+        """Return the voters that committed, unapplied entries name, by index."""
         log, found = self._raft.raft_log, {}
         for change in self._raft.membership_log:
-            voters = change.ids - change.learners - {0, self._context.id}
+            voters = change.ids - change.learners - {0}
             if voters and change.index <= log.committed:
                 (entry,) = log.slice(change.index, change.index + 1)
                 is_begin = change.kind.name == "BEGIN"
@@ -171,12 +171,21 @@ class LostEntries:
         place = _Place(self._growth.term, self._growth.entry)
         return place if self._place(self._raft.raft_log.last_index()) < place else None
 
+    def _uncommitted_growth(self) -> _Place | None:
+        """Return the recorded entry if this incomplete log has lost it, or lacks its commit."""
+        log, growth = self._raft.raft_log, self._growth
+        if self._enough is None or growth is None:
+            return None
+        if growth.entry > log.committed and log.match_term(growth.entry, growth.term):
+            return _Place(growth.term, growth.entry)
+        return self._lost_growth()
+
     def _lost_voters(self) -> list[int]:
         """Return the voters of a recorded entry that this incomplete log does not reach."""
         return self._growth.voters if self._growth and self._lost_growth() else []
 
     def _commit_growth(self, peer_id: int, growth: _Place) -> None:
-        """Commit an entry that the only voter has applied and lost: no leader can tell of it."""
+        """Commit an entry whose commit the only voter has lost: no leader can tell of it."""
         raft = self._raft
         # Only a Finalize is recorded before it is committed.
         is_applied = growth.number not in self._context.unapplied("FINALIZE")
@@ -184,12 +193,16 @@ class LostEntries:
         if is_applied and is_trusted and raft.raft_log.maybe_commit(growth.number, growth.term):
             self._context.schedule()
 
-    def _reported_end(self, report: LogReport) -> _Place:
+    def _reported_end(self, peer_id: int, report: LogReport) -> _Place:
         """Return the end of a peer's log that a candidate must reach."""
-        end, growth = _Place(report.term, report.index), self._lost_growth()
-        if growth and report.last_term == growth.term and report.last_index >= growth.number:
-            return max(end, growth)  # It can be elected once it has heard of the commit.
-        return end
+        end, growth = _Place(report.term, report.index), self._uncommitted_growth()
+        last = _Place(report.last_term, report.last_index)
+        if not (self._growth and growth and end < growth <= last):
+            return end
+        if last.term > growth.term and self._lost_growth():
+            return end  # That term may have replaced the entry.
+        # A voter can be elected once it has heard of the commit.
+        return last if peer_id in self._growth.voters else growth
 
     def _show_lost_voters(self) -> None:
         """Tell health which nodes an election waits for, beyond the voters that it knows."""
@@ -264,13 +277,12 @@ class LostEntries:
         """Build this node's report."""
         log = self._raft.raft_log
         # Uncommitted entries of a node that cannot be elected must not block all candidates.
-        electable = self._raft.promotable() and not self._cluster.outside
-        end = self._place(log.last_index() if electable else log.committed)
+        end = self._place(log.last_index() if self._is_electable() else log.committed)
         ends = self._context.unapplied("ROLLBACK")
         rollback = self._place(ends[-1]) if ends else _Place(0, 0)
         if ends and len(self._raft.prs.configuration.voters) == 1:
             end = max(end, self._acknowledged_before(rollback))
-        growth = self._lost_growth() or _Place(0, 0)
+        growth = self._uncommitted_growth() or _Place(0, 0)
         config = self._raft.prs.to_conf_state()
         return LogReport(
             applied_voters=config.voters,
@@ -286,6 +298,17 @@ class LostEntries:
             voters=sorted(self._voters()),
             incomplete=self._enough is not None,
         )
+
+    def _is_electable(self) -> bool:
+        """Return whether this node may campaign, now or once it has applied its addition.
+
+        The leader counts a new voter's acknowledgements however far that node lags in applying.
+        """
+        if self._raft.promotable() and not self._cluster.outside:
+            return True
+        rollback = max(self._context.unapplied("ROLLBACK"), default=0)
+        added = self._committed_additions().items()
+        return any(index > rollback and self._context.id in voters for index, voters in added)
 
     def _acknowledged_before(self, entry: _Place) -> _Place:
         """Return the last entry that can have been acknowledged when ``entry`` was appended.
@@ -305,7 +328,7 @@ class LostEntries:
             self._last_entries[peer_id] = _Place(report.term, report.index)
             self._cluster.sync.heard_voters(peer_id, report)
         if self._has_space_for(peer_id):
-            self._ends[peer_id] = self._reported_end(report)
+            self._ends[peer_id] = self._reported_end(peer_id, report)
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])
             rollback = _Place(report.rollback_term, report.rollback_index)
             self._rollback = max(self._rollback, (rollback, self._ends[peer_id]))

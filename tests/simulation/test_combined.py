@@ -216,24 +216,39 @@ def test_the_first_voter_does_not_lead_alone_after_it_has_lost_the_growth(cluste
     assert run.wait(20_000.0, lambda: not run.world.nodes[1].marked)
 
 
-@pytest.mark.parametrize(
-    "asked",
-    [{"kind": Change.PROMOTE, "id": 2}, {"kind": Change.BEGIN, "voters": [1, 2]}],
-    ids=["promote", "begin"],
-)
-def test_a_growth_is_recorded_before_its_commit_is_sent(cluster, asked):
+def ask_for_growth(run, kind, new):
+    """Ask node 1 to give node ``new`` a vote by an entry of this kind; return before that entry."""
+    if kind == "SIMPLE":
+        ask(run.world, 1, 10.0, member_change=Change(kind=Change.ADD, id=new, addr=f"host{new}"))
+        prs = run.world.nodes[1].raft.prs
+        assert run.wait(5000.0, lambda: new in prs.configuration.learners)
+    else:
+        done(run, 1, kind=Change.ADD_LEARNER, id=new, addr=f"host{new}")
+        run.wait(2000.0)
+        ask(run.world, 1, 10.0, member_change=Change(kind=Change.BEGIN, voters=range(1, new + 1)))
+
+
+def append_growth(run, kind, new):
+    """Let node 1 append a vote for node ``new``, and note that end of its log; return the index."""
+    first = run.world.nodes[1]
+    ask_for_growth(run, kind, new)
+    assert run.wait(5000.0, lambda: first.engine.unapplied(kind) and first.flushing)
+    first.note_end()
+    return first.engine.unapplied(kind)[0]
+
+
+@pytest.mark.parametrize("kind", ["SIMPLE", "BEGIN"])
+def test_a_growth_is_recorded_before_its_commit_is_sent(cluster, kind):
     run = cluster(1, delay_ms=10.0)
     first, second = run.world.nodes[1], run.world.nodes[2]
-    done(run, 1, kind=Change.ADD_LEARNER, id=2, addr="host2")
-    run.wait(2000.0)
+    ask_for_growth(run, kind, 2)
     first.note_end()
 
     def flush_all_but_the_commit(flush=first.engine._flush):
-        if all(one.index > first.raft.raft_log.committed for one in first.raft.membership_log):
+        if all(index > first.raft.raft_log.committed for index in first.engine.unapplied(kind)):
             flush()
 
     first.engine._flush = flush_all_but_the_commit
-    ask(run.world, 1, 10.0, member_change=Change(**asked))
     assert run.wait(5000.0, second.raft.promotable)
     assert first.raft.prs.voter_ids() == {1}
     run.kill(2)
@@ -241,6 +256,41 @@ def test_a_growth_is_recorded_before_its_commit_is_sent(cluster, asked):
     run.world.start(1)
     assert not run.wait(10_000.0, run.world.leader)
     run.mend_all()
+    assert run.serves(20_000.0)
+
+
+@pytest.mark.parametrize("kind", ["SIMPLE", "BEGIN"])
+def test_a_write_survives_the_lost_commit_of_the_growth_before_it(cluster, kind):
+    run = cluster(1, delay_ms=10.0, flush_ms=(5.0, 5.0))
+    world, second = run.world, run.world.nodes[2]
+    withhold_commits(second.raft, beyond=append_growth(run, kind, 2) - 1)
+    world.nodes[1].engine._batch_may_wait = lambda: False  # As with a large write.
+    assert run.serves(1000.0)
+    assert run.wait(1000.0, lambda: second.disk.platter.last >= world.checker.committed)
+    run.kill(2)
+    lose_sector(run, 1)
+    run.mend_all()
+    second.engine.lost_entries._commit_growth = lambda *_: None  # As if those reports were late.
+    assert not run.wait(5000.0, world.leader)
+    del second.engine.lost_entries._commit_growth
+    assert run.serves(20_000.0)
+
+
+@pytest.mark.parametrize(("kind", "new"), [("SIMPLE", 2), ("BEGIN", 2), ("SIMPLE", 3)])
+def test_a_write_survives_on_a_voter_that_has_not_applied_its_addition(cluster, kind, new):
+    run = cluster(new - 1, delay_ms=10.0, flush_ms=(5.0, 5.0))
+    growth, slow = append_growth(run, kind, new), run.world.nodes[new].raft
+    withhold_commits(slow, beyond=growth)
+    slow.raft_log.applied_index_upper_bound = lambda: growth - 1  # As with a long backlog.
+    assert run.wait(1000.0, lambda: run.world.nodes[1].applied >= growth)
+    for node_id in range(2, new):
+        run.kill(node_id)
+    assert run.serves(1000.0)
+    lose_sector(run, 1)
+    run.mend_all()
+    assert not run.wait(5000.0, run.world.leader)
+    del slow.step, slow.raft_log.applied_index_upper_bound
+    run.world.nodes[new].engine.schedule()
     assert run.serves(20_000.0)
 
 

@@ -180,6 +180,27 @@ plant(
     needs=_with("operator", "lost_sectors", "one_voter"),
 )
 plant(
+    "combined-promotion-recorded-late",
+    "the only voter sends the commit of a promotion before it has recorded that entry",
+    "test",
+    (f"{_LOST}._committed_additions", "== AddNode", "is None"),
+    needs=_test("a_growth_is_recorded_before_its_commit_is_sent", "combined"),
+)
+plant(
+    "combined-lost-commit-of-growth",
+    "the former only voter keeps a growth without its commit, and overlooks the writes after it",
+    "test",
+    (f"{_LOST}._uncommitted_growth", "growth.entry > log.committed", "False"),
+    needs=_test("a_write_survives_the_lost_commit_of_the_growth_before_it", "combined"),
+)
+plant(
+    "combined-new-voter-reports-as-learner",
+    "a voter that has not applied its addition does not report all that it has acknowledged",
+    "test",
+    (f"{_LOST}._is_electable", "index > rollback", "False"),
+    needs=_test("a_write_survives_on_a_voter_that_has_not_applied_its_addition", "combined"),
+)
+plant(
     "combined-lost-overwrite",
     "a heartbeat commits entries whose replacement the node has lost",
     "I5",
