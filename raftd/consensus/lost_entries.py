@@ -361,6 +361,21 @@ class LostEntries:
 
     # --- messages -----------------------------------------------------------------------------
 
+    def may_send(self, message: Message) -> bool:
+        """Return False for entries that follow a learner's promotion, but come without its commit.
+
+        Their acknowledgement could commit them, while the learner would still leave them out of
+        its reports. The core sends them again. After a Begin, the old voters have them too.
+        """
+        if message.msg_type != MsgAppend or message.to in self._raft.prs.voter_ids():
+            return True
+        last = message.index + len(message.entries)
+        return not any(
+            change.kind.name == "SIMPLE" and message.commit < change.index < last
+            for change in self._raft.membership_log
+            if message.to in change.ids
+        )
+
     def admits(self, message: Message) -> bool:
         """Return whether the core may step a message.
 

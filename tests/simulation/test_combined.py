@@ -294,6 +294,28 @@ def test_a_write_survives_on_a_voter_that_has_not_applied_its_addition(cluster, 
     assert run.serves(20_000.0)
 
 
+@pytest.mark.parametrize("hears_commit", [False, True])
+def test_a_new_voter_acknowledges_no_write_before_it_knows_that_it_votes(cluster, hears_commit):
+    run = cluster(2, delay_ms=10.0, flush_ms=(5.0, 5.0))
+    first, second, third = (run.world.nodes[node_id] for node_id in (1, 2, 3))
+    growth = append_growth(run, "SIMPLE", 3)
+    first.engine._batch_may_wait = lambda: False
+
+    def drop(node, is_lost):
+        step = node.raft.step
+        node.raft.step = lambda message: None if is_lost(message) else step(message)
+
+    drop(second, lambda sent: sent.commit >= growth or sent.index + len(sent.entries) > growth)
+    drop(third, lambda sent: sent.commit >= growth and not hears_commit)
+    is_acknowledged = run.serves(200.0)
+    run.kill(2)
+    run.kill(3)
+    lose_sector(run, 1)
+    run.mend_all()
+    assert run.serves(20_000.0)  # The checker requires all committed entries of each leader.
+    assert bool(is_acknowledged) == hears_commit
+
+
 def test_a_lost_growth_counts_beside_the_voters_of_an_unapplied_change(cluster):
     run = cluster(1)
     first = run.world.nodes[1]
