@@ -1,6 +1,9 @@
 """A name that no attribute can have neither stops a member nor makes it differ."""
 
 import dataclasses
+import gc
+import weakref
+from types import SimpleNamespace
 
 import pytest
 
@@ -114,6 +117,54 @@ def test_a_name_is_not_taken_for_the_path_of_a_stored_value(start):
     cluster.restart(1)
     cluster[1].run("")
     assert cluster[1].calls == 2
+
+
+class Key:
+    def __repr__(self):
+        raise RuntimeError("its session is closed")
+
+
+def test_keys_are_neither_formatted_nor_kept_after_a_reset(start, caplog):
+    keys = weakref.WeakSet()
+
+    class Keyed(Form):
+        def __init__(self):
+            super().__init__()
+            self._index = SimpleNamespace(items=[])
+
+        @raftd.readonly
+        def get(self):
+            keys.add(key := Key())
+            vars(self)[key] = 1
+
+        @raftd.readonly
+        def get_with_index(self):
+            self._index.items.append(self.note(Key()))
+
+    form = start(Keyed)[1]
+    form.get()
+    form.get()
+    form.run("vars(self)")
+    form.run("")
+    gc.collect()
+    assert len(keys) == 0
+    assert caplog.text.count("Keyed.<Key key> has changed") == 1
+    form.get_with_index()
+    form.noted = Key()
+    form.run("self.part = Part()")
+
+
+def test_a_key_in_an_object_without_a_node_does_not_fail_calls(start):
+    class Helped(Form):
+        def __init__(self):
+            super().__init__()
+            self._helper, self._table = Part(), Part()
+            self._helper.rate = vars(self._table)[1] = 2
+
+    form = start(Helped)[1]
+    vars(form._helper)["a", 1] = 1
+    form.run("self.calls = self._helper.rate + vars(self._table)[1]")
+    assert form.calls == 4
 
 
 def test_a_name_is_not_taken_for_the_path_of_a_collection(start):

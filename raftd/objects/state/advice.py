@@ -8,9 +8,14 @@ from raftd.objects.format.calls import join
 from raftd.objects.state.state import State
 
 
+def label(name: object) -> str:
+    """Return a key of ``vars`` as text; its ``repr`` could fail, block or show a secret."""
+    return name if isinstance(name, str) else f"<{type(name).__name__} key>"
+
+
 def where(state: State, path: str, name: str) -> str:
     """Return the name of an attribute in a warning."""
-    return f"{type(state.objects['']).__name__}.{join(path, name)}"
+    return f"{type(state.objects['']).__name__}.{join(path, label(name))}"
 
 
 def give(warn: Callable[..., None], state: State, path: str, name: str, *more: str) -> None:
@@ -19,7 +24,7 @@ def give(warn: Callable[..., None], state: State, path: str, name: str, *more: s
     This one holds the object's lock, for which a handler that formats the object may be waiting.
     """
     if not state.link.is_stopped:
-        warn(where(state, path, name), *more)
+        warn(where(state, path, name), *map(label, more))
 
 
 @lru_cache(1024)

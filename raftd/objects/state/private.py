@@ -304,13 +304,13 @@ def slot_values(value: Any) -> Iterator[Any]:
             yield slot.__get__(value)
 
 
-def _contents(instance: Stateful) -> dict[str, Any]:
+def _contents(instance: Stateful) -> dict[Any, Any]:
     """Return the attributes of an object without a node, including the items of a collection."""
     values = attributes_of(instance)
     for name in layout(type(instance)).item_tables:
         if hasattr(instance, name):
             values[name] = getattr(instance, name).copy()
-    return dict(sorted(values.items()))
+    return values
 
 
 class _Unusable:
@@ -436,8 +436,13 @@ class _Copier:
         if has_a_node(instance):
             return instance
         result = self._note(instance, object.__new__(type(instance)))
-        for name, value in _contents(instance).items():
-            assign(result, name, self.copy(value))
+        values = _contents(instance)
+        try:
+            names = sorted(values)
+        except TypeError:  # The other keys of ``vars`` may be a cache of this member alone.
+            names = sorted(name for name in values if isinstance(name, str))
+        for name in names:
+            assign(result, name, self.copy(values[name]))
         return result
 
     def _method(self, method: Any) -> Any:
@@ -545,7 +550,7 @@ class Fingerprint:
             items = value.copy()  # Another thread may be changing it.
             return kind, *map(self._of, items), *map(self._of, items.values())
         if is_replicated:
-            return kind, self._of(_contents(value))
+            return kind, self._of(dict(sorted(_contents(value).items())))
         parts = None if issubclass(kind, Iterator) else parts_of(value)
         if parts and (names := _cached_properties(kind)):
             parts[2] = self._without_caches(parts[2], names)

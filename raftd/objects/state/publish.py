@@ -123,7 +123,7 @@ def reset(
         for (path, name), value in filled.items() if filled else ():
             state.traces.pop((path, name), None)
             update._set(state.objects[path], name, *value)
-        for path, name in sorted(keys | holders(state, keys), key=str):  # Not all are strings.
+        for path, name in keys | holders(state, keys):
             if path in state.objects:
                 update.reset(path, name)
         update.run()
@@ -369,7 +369,8 @@ class _Update:
             state.read_aids.pop((path, name), None)
             state.traces.pop((path, name), None)
             self._set(instance, name, *untraced)
-            if not is_private(name):  # Calls would get the class's value, which is still filled.
+            if untraced and not is_private(name):
+                # Calls would get the class's value, which is still filled.
                 state.untraced[path, name] = tuple(Saved(each).copy for each in untraced)
         state.tied_properties.discard((path, name))
         value = self._value(instance, name) if name in layout(type(instance)).caches else ()

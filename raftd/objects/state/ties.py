@@ -90,5 +90,5 @@ def _value(state: State, key: Attribute) -> tuple[Any, ...]:
 
 
 def _warn(state: State, key: Attribute, others: set[Attribute]) -> None:
-    names = ", ".join(sorted(str(name) for _, name in others))
+    names = ", ".join(sorted({advice.label(name) for _, name in others}))
     advice.give(advice.warn_of_unsaved, state, *key, names)
