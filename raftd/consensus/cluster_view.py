@@ -7,6 +7,7 @@ it is later than the configuration that this node has applied.
 """
 
 from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 
 from raft import Progress, StateRole
@@ -93,6 +94,9 @@ class Reports(Protocol):
 
     def applied(self) -> dict[int, int]:
         """Return the last entry that each other member has reported as applied."""
+
+    def heard_of(self, member: int, since: float) -> bool:
+        """Return whether another member has reported after ``since`` that it reaches ``member``."""
 
     def report_soon(self) -> None:
         """Report to the other members soon: something has changed."""
@@ -357,9 +361,12 @@ class ClusterView:
 
     def missing(self) -> dict[int, str]:
         """Return the members that are not connected, each with the reason."""
+        return self._disconnected(self._raft.prs.ids())
+
+    def _disconnected(self, among: Collection[int]) -> dict[int, str]:
         return {
             member: self._context.network.why_unreachable(member)
-            for member in sorted(self._raft.prs.ids())
+            for member in sorted(among)
             if member != self.id and not self.reachable(member)
         }
 
@@ -377,11 +384,9 @@ class ClusterView:
         """Return this node's view of leader and majority, for the health check."""
         missing, reports = self.missing(), self.reports
         pending = {change.kind.name for change in self._raft.membership_log}
-        if self.sync.missed_finalize():
-            pending = (pending - {"ROLLBACK"}) | {"FINALIZE"}
         # A member that has missed the addition of its leader cannot list it as missing.
         names_lost_leader = self.last_leader in missing or self.status is MemberStatus.WAITING
-        return Facts(
+        facts = Facts(
             node_id=self.id,
             term=self._raft.term,
             status=self.status,
@@ -404,13 +409,25 @@ class ClusterView:
             ending=not pending.isdisjoint({"FINALIZE", "ROLLBACK"}),
             rolling_back="ROLLBACK" in pending,
             future_voters=self.future_voters,
-            remedies={k: text for k in missing if (text := self._context.network.remedy(k))},
+            remedies=self._remedies(missing),
             lost_voters=self.lost_voters,
             longer_logs=self.longer_logs,
             unmet=tuple(sorted(self.unmet)),
             has_data=self.has_data,
             incomplete=sorted(self.incomplete.intersection(self._raft.prs.ids()) - missing.keys()),
         )
+        halves = self.sync.later_voters()
+        return replace(facts, later=self._with_voters(facts, *halves)) if halves else facts
+
+    def _with_voters(self, facts: Facts, new: Collection[int], old: Collection[int] = ()) -> Facts:
+        # This node has no links to the voters that it does not know, so the others' links count.
+        unheard = (k for k in (*new, *old) if not (self.reports and self.reports.heard_of(k, 0.0)))
+        missing = self._disconnected({*facts.missing, *unheard})
+        config = ConfState(voters=sorted(new), voters_outgoing=sorted(old))
+        return replace(facts, config=config, missing=missing, remedies=self._remedies(missing))
+
+    def _remedies(self, missing: Collection[int]) -> dict[int, str]:
+        return {k: text for k in missing if (text := self._context.network.remedy(k))}
 
     def outvoted(self) -> dict[int, int]:
         """Return the outvoted members, this node included, each with the index of a difference."""

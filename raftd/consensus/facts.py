@@ -31,6 +31,8 @@ class Facts:
     leader: int = 0  # 0 if unknown. On a member, it is either connected or in `missing`.
     # This node has missed a change of voters, and hears a leader, which it may not follow yet.
     led_by_later_voters: bool = False
+    # The same facts with the voters of a change that this node has missed. Advice goes by these.
+    later: "Facts | None" = None
     commits: bool = True  # If this node leads: whether it has committed an entry of its term.
     # Disconnected members, each with the reason.
     missing: Mapping[int, str] = field(default_factory=dict)
@@ -40,7 +42,7 @@ class Facts:
     unreached: Mapping[int, Collection[int]] = field(default_factory=dict)
     stalled_index: int = 0  # An entry that has been uncommitted for too long; 0 if none.
     changing: bool = False  # An unapplied entry in the log will change the majorities.
-    ending: bool = False  # A Finalize or a Rollback is still to apply, so no rollback can begin.
+    ending: bool = False  # A Finalize or a Rollback is in the log, so no rollback can begin.
     rolling_back: bool = False  # It is a Rollback.
     # The nodes that a recorded change will make voters.
     future_voters: Collection[int] = ()

@@ -141,6 +141,7 @@ def outvoted_reason(
 
 def can_roll_back(facts: Facts) -> bool:
     """Return whether `raftctl member abort` would undo a joint configuration, and then serve."""
+    facts = facts.later or facts
     if not facts.config.voters_outgoing or facts.ending:
         return False
     # A member whose data differs still votes, and stores entries.
@@ -157,6 +158,7 @@ def _for_election(facts: Facts) -> Facts:
 
 def _way_out(facts: Facts) -> str:
     """Return how to get a majority of voters that can serve; empty if there is one."""
+    facts = facts.later or facts
     judged = _for_election(facts)
     halves = [assess(judged, voters) for voters in facts.voter_sets]
     short = [one for one in halves if one.spare < 0]
@@ -229,7 +231,7 @@ def _commit_blocker(facts: Facts) -> Problem | None:
                 in_lines(
                     f"no quorum: {available} of {len(voters)} voters in sync, {needed} needed", why
                 ),
-                _way_out(facts),
+                _way_out(facts) or lag_advice(facts, min(lagging)),
             )
     if facts.stalled_index:
         return Problem(
@@ -490,11 +492,14 @@ def why_no_leader(facts: Facts) -> Problem:
     if joint and without_quorum == majorities[:1]:
         text += "; the new voters of a membership change are missing"
     text = with_missing(text, "unreachable", missing)
-    return Problem(Cause.NO_QUORUM, State.UNHEALTHY, text, _way_out(facts))
+    return Problem(
+        Cause.NO_QUORUM, State.UNHEALTHY, text, _way_out(facts) or _election_advice(facts)
+    )
 
 
 def _election_advice(facts: Facts) -> str:
     """Return the advice when the voters that this node knows of could elect a leader."""
+    facts = facts.later or facts
     # The others may have applied a later configuration, which needs other members.
     repair = repairs({k: v for k, v in own_problems(facts).items() if k in facts.missing})
     check = "check that every member can connect to every other: raftctl status on each"

@@ -188,21 +188,34 @@ class Sync:
 
     def missed_voters(self) -> bool:
         """Return whether the cluster has voters other than those that this node has applied."""
+        own = self._own_voters()
+        return self._missed_leader() or any(_replaces(one, own) for _, one in self._ahead())
+
+    def later_voters(self) -> list[set[int]]:
+        """Return the latest reported voters, if joint the old last; none if this node has them."""
+        own = self._own_voters()
+        _, latest = max(self._ahead(), key=lambda one: one[0], default=(0, own))
+        return [] if latest == own else latest
+
+    def missed_end(self, member: int) -> bool:
+        """Return whether a member is still in a joint configuration that has ended.
+
+        A member of 0.3.0 is assumed to have this node's voters.
+        """
+        own = self._own_voters()
+        halves = self._voters_of.get(member) or own
+        return len(halves) > 1 and halves != (self.later_voters() or own)
+
+    def _own_voters(self) -> list[set[int]]:
         config = self._raft.prs.to_conf_state()
-        own = _halves(config.voters, config.voters_outgoing)
-        return self._missed_leader() or any(_replaces(one, own) for one in self._later_voters())
+        return _halves(config.voters, config.voters_outgoing)
 
-    def missed_finalize(self) -> bool:
-        """Return whether this node is joint, but the cluster cannot return to its old voters."""
-        old = {*self._raft.prs.to_conf_state().voters_outgoing}
-        return bool(old) and any(halves[-1] != old for halves in self._later_voters())
-
-    def _later_voters(self) -> Iterator[list[set[int]]]:
-        """Yield the voters of each member that is ahead of this node; if joint, the old last."""
+    def _ahead(self) -> Iterator[tuple[int, list[set[int]]]]:
+        """Yield the applied index and the voters of each member that is ahead of this node."""
         applied = self._raft.raft_log.applied
         for member, report in self._reports.items():
             if report.applied > applied and (halves := self._voters_of.get(member)):
-                yield halves
+                yield report.applied, halves
 
     def _missed_leader(self) -> bool:
         raft = self._raft

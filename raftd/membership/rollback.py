@@ -22,6 +22,12 @@ _REPORT_ELECTIONS: Final = 2
 """Election timeouts in which the running peers connect, and report where their logs end."""
 
 
+def old_voters(node: RaftLoop) -> Collection[int]:
+    """Return the voters that can roll back the latest change that this node has heard of."""
+    later = node.cluster.sync.later_voters()
+    return later[-1] if len(later) > 1 else node.raft.prs.configuration.voters
+
+
 def campaign_order(node: RaftLoop, old: Collection[int], *, with_own: bool) -> Iterator[int]:
     """Yield the connected old voters, and begin again whenever one has connected or returned."""
     seen: set[int] = set()
@@ -183,10 +189,10 @@ def _waits_for_absent(incomplete: Collection[int], absent: Collection[int]) -> A
 
 
 def _not_elected(node: RaftLoop, old: Collection[int]) -> AdminError:
-    if node.cluster.sync.missed_finalize():
+    if node.cluster.sync.missed_end(node.id):
         return AdminError(
             Code.CAMPAIGN_LOST,
-            f"node {node.id} cannot take the change back: other members have applied its end",
+            f"node {node.id} was not elected: other members have applied a later configuration",
             hint=node.cluster.no_leader_error().hint,
         )
     missing = {k: why for k, why in node.cluster.missing().items() if k in old}

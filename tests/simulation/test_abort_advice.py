@@ -197,15 +197,54 @@ def miss_the_end(cluster, end, next_voters):
     return run
 
 
+def advice_of(run, node_id):
+    return run.world.nodes[node_id].health().reasons[0].advice
+
+
 @pytest.mark.parametrize("next_voters", [[], [1, 2, 3]])
 def test_a_member_that_has_missed_finalize_advises_no_abort(cluster, next_voters):
     run = miss_the_end(cluster, Change.FINALIZE, next_voters)
-    advice = run.world.nodes[3].health().reasons[0].advice
-    assert advice == run.world.nodes[2].health().reasons[0].advice
+    assert advice_of(run, 3) == advice_of(run, 2)
     assert "campaign" not in change(run, 3, 30.0, kind=Change.ABORT).error.hint
 
 
 def test_a_member_that_has_missed_a_rollback_advises_the_abort_of_the_next_change(cluster):
     run = miss_the_end(cluster, Change.ABORT, [1, 4])
-    assert "raftctl member abort" in run.world.nodes[3].health().reasons[0].advice
+    assert "raftctl member abort" in advice_of(run, 3)
+    assert done(run, 3, seconds=30.0, kind=Change.ABORT).after.voters == [1, 2, 3]
+
+
+def test_a_lagging_member_does_not_hide_why_the_abort_of_a_later_change_fails(cluster):
+    run = miss_the_end(cluster, Change.FINALIZE, [1, 4])
+    error = change(run, 2, 30.0, kind=Change.ABORT).error
+    assert error.hint == "bring back a majority of the old voters"
+
+
+def test_a_lagging_member_passes_an_abort_to_the_old_voters_of_a_later_change(cluster):
+    run = cluster()
+    done(run, 1, kind=Change.BEGIN, voters=[1, 3, 4, 5], addrs={4: "host4", 5: "host5"})
+    run.wait(2000.0)
+    run.kill(3)
+    done(run, 1, kind=Change.FINALIZE)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 4])
+    run.wait(2000.0)
+    run.kill(1)
+    run.kill(2)
+    run.mend_all(but=[1, 2])
+    run.wait(3000.0)
+    assert advice_of(run, 3) == advice_of(run, 4)
+    assert "raftctl member abort" in advice_of(run, 3)
+    assert done(run, 3, seconds=30.0, kind=Change.ABORT).after.voters == [1, 3, 4, 5]
+
+
+def test_a_member_that_has_missed_begin_names_only_the_new_voters_that_are_down(cluster):
+    run = cluster()
+    run.kill(3)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 4, 5], addrs={4: "host4", 5: "host5"})
+    run.wait(2000.0)
+    run.kill(1)
+    run.kill(4)
+    run.mend_all(but=[1, 4])
+    run.wait(2000.0)
+    assert "`raftctl member abort`, or start nodes 1, 4 if" in advice_of(run, 3)
     assert done(run, 3, seconds=30.0, kind=Change.ABORT).after.voters == [1, 2, 3]

@@ -14,7 +14,7 @@ from raftd.consensus.pending import FutureClient
 from raftd.membership.abort import LaterAborts
 from raftd.membership.change import error_of
 from raftd.membership.outcome import removed_meanwhile
-from raftd.membership.rollback import campaign_order
+from raftd.membership.rollback import campaign_order, old_voters
 from raftd.service.handler import Caller, Handler, seconds_of
 from raftd.service.service import HandlerGroup
 from raftwire.admin import Request, error_from_message
@@ -263,8 +263,7 @@ class MembershipService(HandlerGroup):
         ``failure`` is the error of the previous attempt; the last campaign's is raised.
         """
         node = self._node
-        state = self._view.members.to_conf_state()
-        old = state.voters_outgoing or state.voters
+        old = old_voters(node)
         eligible = node.id in old and failure.code != Code.CAMPAIGN_LOST
         request = Request(id=1, no_forward=True)
         request.member_change.CopyFrom(change)
@@ -294,7 +293,10 @@ class MembershipService(HandlerGroup):
                 if error.code == Code.CONF_PENDING and not node.cluster.leader:
                     refusals[peer_id] = error.message
                 elif error.code not in (Code.NOT_JOINT, Code.UNKNOWN_MEMBER):
-                    failure = error
+                    # Its advice would be for a change that is over.
+                    is_outdated = peer_id != node.id and self._view.sync.missed_end(peer_id)
+                    if not (is_outdated and failure.code == Code.CAMPAIGN_LOST):
+                        failure = error
             else:
                 reply.warnings.append(
                     f"there was no leader: node {peer_id} campaigned by the old majority alone"

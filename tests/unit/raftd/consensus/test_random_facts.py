@@ -6,7 +6,7 @@ The refusal of an expired request is such a judgement too: if it raises, the cli
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import fields
+from dataclasses import fields, replace
 from itertools import combinations
 from random import Random
 from types import SimpleNamespace as Stub
@@ -76,7 +76,7 @@ def random_facts(rng: Random) -> Facts:
     is_alone = node in incomplete and (config.voters_outgoing or config.voters) == [node]
     ending = bool(config.voters_outgoing) and rng.random() < 0.2
     unmet = () if leader or config.voters_outgoing else tuple(some(rng, others))
-    return Facts(
+    facts = Facts(
         node_id=node,
         term=rng.randint(1, 9),
         status=status,
@@ -108,6 +108,11 @@ def random_facts(rng: Random) -> Facts:
         expiring={what: rng.randint(-9, 9) ** 7 for what in some(rng, RENEWAL)},
         failure="a disk error" * (rng.random() < 0.01),
     )
+    if rng.random() < 0.9:
+        return facts
+    later = random_config(rng)
+    unknown = dict.fromkeys(some(rng, member_ids(later) - members, 0.5), "no address")
+    return replace(facts, later=replace(facts, config=later, missing={**facts.missing, **unknown}))
 
 
 @pytest.fixture(scope="module")
@@ -129,7 +134,8 @@ def test_every_problem_has_a_text_and_advice(samples: list[Facts]) -> None:
             causes.add(problem.cause)
             assert problem.what, facts
             assert problem.advice, facts
-            assert facts.config.voters_outgoing or "member abort" not in problem.advice, facts
+            is_joint = (facts.later or facts).config.voters_outgoing
+            assert is_joint or "member abort" not in problem.advice, facts
         if refusal and refusal.cause is Cause.CATCHING_UP:
             assert health.why_no_leader(facts) == refusal, facts
         assert health.knows_its_lag(facts) or not found.ready, facts
