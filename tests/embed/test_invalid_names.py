@@ -154,6 +154,28 @@ def test_keys_are_neither_formatted_nor_kept_after_a_reset(start, caplog):
     form.run("self.part = Part()")
 
 
+def test_a_key_is_not_kept_for_the_cache_that_it_was_part_of(start):
+    keys = weakref.WeakSet()
+
+    class Counted(Form):
+        _misses = 0
+
+        @raftd.readonly
+        def get(self):
+            keys.add(key := Key())
+            vars(self)[key] = 1
+            self._misses += 1
+
+    form = start(Counted)[1]
+    for _ in range(3):
+        form.get()
+    assert len(keys) == 3
+    form.run("vars(self)")
+    form.run("")
+    gc.collect()
+    assert len(keys) == 0
+
+
 def test_a_key_in_an_object_without_a_node_does_not_fail_calls(start):
     class Helped(Form):
         def __init__(self):

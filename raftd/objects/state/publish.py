@@ -372,6 +372,8 @@ class _Update:
             if untraced and not is_private(name):
                 # Calls would get the class's value, which is still filled.
                 state.untraced[path, name] = tuple(Saved(each).copy for each in untraced)
+            elif not is_private(name):
+                state.forget((path, name))  # A memo in ``vars`` has a key for each argument.
         state.tied_properties.discard((path, name))
         value = self._value(instance, name) if name in layout(type(instance)).caches else ()
         if value and (not is_private(name) or not survives_reset(state, (path, name), *value)):

@@ -10,7 +10,7 @@ from weakref import WeakSet
 
 from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.format.schemas import Schema
-from raftd.objects.format.tables import Table
+from raftd.objects.format.tables import Table, row_at
 from raftd.objects.state.history import History
 from raftd.objects.state.link import ObjectRoute, Pause
 from raftwire._transport._waits import Wakeup, new_rlock
@@ -98,6 +98,12 @@ class State:
         """Return whether a read or the program may have changed this attribute."""
         return key in self.untraced or key in self.handed_out or key in self.tied_properties
 
+    def forget(self, key: Attribute) -> None:
+        """Drop what reads have noted about an attribute that no longer exists."""
+        self.from_setters.discard(key)
+        self.unhidden.discard(key)
+        self.caches.pop(key, set()).discard(key)
+
     def require_readable(self) -> None:
         """Raise if this thread may not read the stored data."""
         if applying.probes_defaults:
@@ -106,8 +112,7 @@ class State:
 
     def row(self, path: str) -> bytes | None:
         """Return the row of the attribute at ``path``."""
-        parent, _, name = path.rpartition(".")
-        return self.row_of(parent, name)
+        return row_at(self.tables, path)
 
     def row_of(self, parent: str, name: str) -> bytes | None:
         """The same for an attribute whose name may have a dot."""

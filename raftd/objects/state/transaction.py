@@ -82,7 +82,7 @@ class ObjectTransaction:
     def row(self, path: str) -> bytes | None:
         """Return the row of the attribute at ``path``."""
         parent, _, name = path.rpartition(".")
-        return self.row_of(parent, name)
+        return None if path.startswith(".") else self.row_of(parent, name)  # As in `row_at`.
 
     def row_of(self, parent: str, name: str) -> bytes | None:
         """The same for an attribute whose name may have a dot."""
