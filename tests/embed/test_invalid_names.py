@@ -198,3 +198,17 @@ def test_a_name_is_not_taken_for_the_path_of_a_collection(start):
     odd = start(Odd, 2)[1]
     odd.set("a", Remark())
     assert odd["a"] == Remark()
+
+
+def test_a_name_is_not_taken_for_the_path_of_an_item(start):
+    class Odd(raftd.ReplicatedDict):
+        def __init__(self):
+            super().__init__()
+            self.set("a", 1)
+            setattr(self, "items.a", Remark())
+
+    cluster = start(Odd)
+    cluster[1].set("a", 2)
+    cluster.restart(1)
+    cluster[1].set("b", 3)
+    assert cluster[1]["a"] == 2

@@ -205,9 +205,11 @@ def is_below(path: str, parent: str) -> bool:
 
 def row_at(tables: Mapping[str, Table], path: str) -> bytes | None:
     """Return the row of the attribute at ``path``; None if its name has a dot."""
-    parent, _, name = path.rpartition(".")
-    table = None if path.startswith(".") else tables.get(parent)  # ".x" is not "x".
-    return None if table is None else table.rows.get(name)
+    parent, dot, name = path.rpartition(".")
+    table = tables.get(parent)
+    if table is None or (dot and not (row_at(tables, parent) or b"").startswith(OBJECT)):
+        return None  # ".x" is not "x", and "items.x" is not an item.
+    return table.rows.get(name)
 
 
 def sets_in(tables: Mapping[str, Table], root_marker: bytes) -> list[str]:
