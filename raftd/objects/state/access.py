@@ -140,6 +140,7 @@ class Watch:
                 trace.after_read()
         for key, instance in self._used.items():
             state.traces.pop(key, None)
+            state.unhidden.discard(key)
             for value in private.present(instance, key[1]) if key in state.untraced else ():
                 if (plain := unwrapped(value)) is not value:  # As after ``self._seen |= more``.
                     assign(instance, key[1], plain)
@@ -181,7 +182,8 @@ class Watch:
                 holder.traces[alias] = state.traces.get(key)
                 holder.read_aids.pop(alias, None)
                 holder.aliases.pop(alias, None)
-        if ((ties := self._ties) or len(self._seen) > 1) and not self._setter:
+        if (self._ties or len(self._seen) > 1) and not self._setter:
+            ties = self._ties if state.unhidden.isdisjoint(self._seen) else self.ties
             is_tied = ties is not None and ties.find(self._seen.union(self._groups))
             caches.note_parts(state, self._seen)
             if self._is_fresh:
@@ -311,6 +313,8 @@ class Watch:
         """Note an assignment or a deletion; return whether that is all that must be done."""
         with self._state.trace_lock:
             self._see(key)
+            if not value:
+                caches.note_names(self._state, instance, key)
             if self._hides(key):
                 self._hidden[key] = value
                 return True

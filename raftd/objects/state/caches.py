@@ -11,7 +11,7 @@ from raftd.objects.format import log
 from raftd.objects.format.codec import decode
 from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.state import advice
-from raftd.objects.state.base import Scope, Stateful, dict_of, layout
+from raftd.objects.state.base import Scope, Stateful, attributes_of, dict_of, is_private, layout
 from raftd.objects.state.equality import are_equal
 from raftd.objects.state.private import belongs_to_process, is_resource, is_watched, present
 from raftd.objects.state.shapes import has_been
@@ -113,10 +113,28 @@ def is_shared(state: State, key: Attribute, asking: object = None) -> bool:
     return bool(trace and trace.is_shared)
 
 
+def note_names(state: State, instance: Stateful, key: Attribute) -> None:
+    """Note an object's private names before a read or a setter deletes one.
+
+    Calls must still get that attribute, and in the same order as on the other members.
+    """
+    path, name = key
+    known = state.own_names.get(path, [])
+    if name not in known and state.untraced.get(key) != ():
+        names = filter(is_private, attributes_of(instance))
+        own = [each for each in names if state.untraced.get((path, each)) != ()]
+        state.own_names[path] = list(dict.fromkeys(known + own))
+
+
+def groups_of(state: State, keys: set[Attribute]) -> list[set[Attribute]]:
+    """Return the parts of each cache that has one of these attributes, once for each cache."""
+    return list({id(group): group for group in map(state.caches.get, keys) if group}.values())
+
+
 def note_parts(state: State, used: set[Attribute]) -> None:
     """Note that the attributes which one read has used are one cache, as far as they are filled."""
     keys = set(filter(state.may_differ, used))
-    group = keys.union(*(state.caches.get(key, ()) for key in keys))
+    group = keys.union(*groups_of(state, keys))
     if len(group) > 1:
         state.caches.update(dict.fromkeys(group, group))
 
@@ -146,10 +164,12 @@ def holders(state: State, keys: set[Attribute]) -> set[Attribute]:
 def whole(state: State, keys: set[Attribute]) -> set[Attribute]:
     """Return these attributes, and the other parts of the caches of those that are filled."""
     found = set(keys)
-    for key in keys & state.caches.keys():
-        left = (set(left_by_reads(state)) - state.from_setters) | state.handed_out
-        left |= state.tied_properties
-        if (others := (state.caches[key] & left) - found) and is_filled(state, key):
+    if not (groups := groups_of(state, keys)):
+        return found
+    left = (set(left_by_reads(state)) - state.from_setters) | state.handed_out
+    left |= state.tied_properties
+    for group in groups:
+        if (others := (group & left) - found) and any(is_filled(state, at) for at in group & keys):
             found |= others
             for other in others & state.tied_properties:
                 advice.give(advice.warn_of_reset, state, *other)

@@ -369,11 +369,12 @@ class _Update:
             state.read_aids.pop((path, name), None)
             state.traces.pop((path, name), None)
             self._set(instance, name, *untraced)
-            if untraced and not is_private(name):
+            state.unhidden.discard((path, name))
+            if not untraced:
+                state.forget((path, name))  # A memo in ``vars`` has a key for each argument.
+            elif not is_private(name):
                 # Calls would get the class's value, which is still filled.
                 state.untraced[path, name] = tuple(Saved(each).copy for each in untraced)
-            elif not is_private(name):
-                state.forget((path, name))  # A memo in ``vars`` has a key for each argument.
         state.tied_properties.discard((path, name))
         value = self._value(instance, name) if name in layout(type(instance)).caches else ()
         if value and (not is_private(name) or not survives_reset(state, (path, name), *value)):

@@ -7,7 +7,7 @@ from typing import Any
 
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.state import advice
-from raftd.objects.state.caches import is_filled, survives_reset
+from raftd.objects.state.caches import groups_of, is_filled, survives_reset
 from raftd.objects.state.private import belongs_to_process, is_watched, present
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.unsaved import Unsaved, outline
@@ -37,7 +37,11 @@ class Ties:
         for key in self.bypassed - stored:
             advice.give(advice.warn_of_bypass, state, *key)
         lasting = self._join_properties(filled, stored) if self.properties else []
-        if self.bypassed or not state.tied_properties.isdisjoint(self.properties):
+        if (
+            self.bypassed
+            or filled & state.unhidden
+            or not state.tied_properties.isdisjoint(self.properties)
+        ):
             self._unhidden = filled
         if loose := {key for key in filled if not _is_shared(state, key)}:
             lasting += [key for key, each in self.unsaved.items() if each.take_change()]
@@ -71,10 +75,13 @@ class Ties:
         return lasting
 
     def reveal(self) -> None:
-        """Let later linearizable reads see the attributes that `find` has found."""
-        self._state.unhidden |= self._unhidden
+        """Let later linearizable reads see all parts of the cache that `find` has found."""
+        state = self._state
+        if found := (self._unhidden | self._kept) - state.unhidden:
+            parts = found.union(*groups_of(state, found))
+            state.unhidden |= parts.intersection(state.untraced) - state.from_setters
         for key in self._kept:
-            self._state.traces[key] = Trace(None, [], is_shared=True)
+            state.traces[key] = Trace(None, [], is_shared=True)
 
 
 def _is_assigned(state: State, key: Attribute) -> bool:

@@ -141,12 +141,16 @@ class ObjectTransaction:
             else:
                 values[name] = value
         # Private attributes are copied on first access, but a class attribute would hide these.
-        for name in list(dict_of(original)):
+        names = list(dict_of(original))  # First, since a read may be about to delete one.
+        if former := self.state.own_names.get(path):
+            names = [name for name in former if name not in slots] + names
+        for name in names:
             if name != "_raftd" and name not in rows and is_private(name) and hasattr(kind, name):
                 self.borrow(instance, name)
         if applying.features.tracks_private:
             if declared.has_own_getattr:
-                for name in attributes_of(original):
+                names = list(attributes_of(original))
+                for name in self.state.own_names.get(path, []) + names:
                     self.borrow(instance, name)
             for name in private.class_values(kind):
                 if name not in values:
