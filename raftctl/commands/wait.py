@@ -40,7 +40,7 @@ def wait(
     """Wait for a condition, for at most --timeout (default 30s).
 
     \b
-    leader             the node runs and knows a leader
+    leader             the node runs and knows a leader that has a quorum
     healthy            every member is reachable and in sync
     ready              the node is in sync, and serves reads and writes
     stable-config      no membership change is in progress
@@ -48,7 +48,8 @@ def wait(
     member ID ROLE     the member is a voter, learner, or absent
 
     For stable-config and member, a majority must confirm that the node's view is current. A node
-    that is not a member reports only its own absence.
+    that is not a member reports only its own absence. A member that has missed a change of voters
+    may have to catch up before it can count its leader's quorum.
 
     Exit code 0: the condition holds. If it did not hold in time: 5 for leader, 7 for the others,
     and 3 if the node could not be reached.

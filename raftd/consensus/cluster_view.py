@@ -423,8 +423,14 @@ class ClusterView:
         # This node has no links to the voters that it does not know, so the others' links count.
         unheard = (k for k in (*new, *old) if not (self.reports and self.reports.heard_of(k, 0.0)))
         missing = self._disconnected({*facts.missing, *unheard})
-        config = ConfState(voters=sorted(new), voters_outgoing=sorted(old))
-        return replace(facts, config=config, missing=missing, remedies=self._remedies(missing))
+        unknown = missing.keys() - facts.missing.keys()
+        return replace(
+            facts,
+            config=ConfState(voters=sorted(new), voters_outgoing=sorted(old)),
+            missing=missing,
+            unreached={k: unknown.union(known) for k, known in facts.unreached.items()},
+            remedies=self._remedies(missing),
+        )
 
     def _remedies(self, missing: Collection[int]) -> dict[int, str]:
         return {k: text for k in missing if (text := self._context.network.remedy(k))}

@@ -31,7 +31,8 @@ class Facts:
     leader: int = 0  # 0 if unknown. On a member, it is either connected or in `missing`.
     # This node has missed a change of voters, and hears a leader, which it may not follow yet.
     led_by_later_voters: bool = False
-    # The same facts with the voters of a change that this node has missed. Advice goes by these.
+    # The same facts with the voters of a change that this node has missed. They decide whether the
+    # leader has a quorum, and the advice.
     later: "Facts | None" = None
     commits: bool = True  # If this node leads: whether it has committed an entry of its term.
     # Disconnected members, each with the reason.

@@ -198,12 +198,10 @@ def _majorities(facts: Facts) -> list[tuple[list[int], list[int]]]:
 
 def _working_leader(facts: Facts) -> int:
     """Return the leader if, as far as this node can tell, it commits entries."""
+    facts = facts.later or facts
     if facts.leader == facts.node_id:
         has_quorum = all(len(up) >= majority(len(voters)) for voters, up in _majorities(facts))
         works = facts.commits and has_quorum
-    elif facts.led_by_later_voters and _lacks_entries(facts):
-        # The former voters say nothing of its quorum. Without one, the leader steps down.
-        return 0 if facts.leader in facts.missing else facts.leader
     else:
         # The leader may reach a majority that this node does not. Without one it steps down, but
         # only after up to two election timeouts; until then its report tells.
@@ -216,6 +214,7 @@ def _working_leader(facts: Facts) -> int:
 
 def _commit_blocker(facts: Facts) -> Problem | None:
     """Return why a leader that is connected to a majority cannot commit; None if it can."""
+    facts = facts.later or facts
     behind = {member for member, lag in facts.lagging.items() if lag.blocks_commits}
     # The leader may reach members that this node does not.
     lost = facts.missing.keys() & facts.unreached.get(facts.leader, facts.missing)
@@ -501,7 +500,8 @@ def _election_advice(facts: Facts) -> str:
     """Return the advice when the voters that this node knows of could elect a leader."""
     facts = facts.later or facts
     # The others may have applied a later configuration, which needs other members.
-    repair = repairs({k: v for k, v in own_problems(facts).items() if k in facts.missing})
+    absent = facts.missing.keys() & member_ids(facts.config)
+    repair = repairs({k: v for k, v in own_problems(facts).items() if k in absent})
     check = "check that every member can connect to every other: raftctl status on each"
     if can_roll_back(replace(facts, ending=facts.ending and not facts.rolling_back)):
         # New voters that alone have a Rollback may not campaign, and refuse the shorter logs of the

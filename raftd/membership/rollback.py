@@ -25,7 +25,7 @@ _REPORT_ELECTIONS: Final = 2
 def old_voters(node: RaftLoop) -> Collection[int]:
     """Return the voters that can roll back the latest change that this node has heard of."""
     later = node.cluster.sync.later_voters()
-    return later[-1] if len(later) > 1 else node.raft.prs.configuration.voters
+    return later[-1] if later else node.raft.prs.configuration.voters
 
 
 def campaign_order(node: RaftLoop, old: Collection[int], *, with_own: bool) -> Iterator[int]:
