@@ -248,3 +248,22 @@ def test_a_member_that_has_missed_begin_names_only_the_new_voters_that_are_down(
     run.wait(2000.0)
     assert "`raftctl member abort`, or start nodes 1, 4 if" in advice_of(run, 3)
     assert done(run, 3, seconds=30.0, kind=Change.ABORT).after.voters == [1, 2, 3]
+
+
+def test_an_abort_reaches_the_present_voters_if_the_only_reporter_has_missed_begin(cluster):
+    run = cluster()
+    run.kill(3)
+    voters = [2, 3, 4, 5, 6]
+    done(run, 1, kind=Change.CHANGE, voters=voters, addrs={k: f"host{k}" for k in voters})
+    run.wait(2000.0)
+    run.kill(1)
+    run.kill(2)
+    assert run.serves(10_000.0)
+    done(run, 4, kind=Change.BEGIN, voters=[4, 6], unsafe=True)
+    run.wait(2000.0)
+    run.kill(6)
+    run.wait(3000.0)
+    run.mend_all(but=[1, 6])
+    run.wait(3000.0)
+    assert "start node 6 if" in advice_of(run, 3)  # Node 1 was removed.
+    assert done(run, 3, seconds=30.0, kind=Change.ABORT).after.voters == voters

@@ -140,3 +140,29 @@ def test_it_counts_the_old_majority_while_a_shrinking_needs_it(cluster, monkeypa
     assert run.wait(5000.0, lambda: why_not_serving(view.facts()))
     run.kill(2)
     assert run.wait(5000.0, lambda: view.no_leader_error().code == Code.NO_QUORUM)
+
+
+@pytest.mark.parametrize(
+    ("kind", "voters", "leader", "dead"),
+    [
+        (Change.CHANGE, [1, 4, 5], 1, 5),
+        (Change.CHANGE, [1, 4, 5], 5, 1),
+        (Change.BEGIN, [1, 2, 4], 1, 2),
+    ],
+)
+def test_its_leader_needs_a_quorum_of_the_later_voters(
+    cluster, monkeypatch, kind, voters, leader, dead
+):
+    run = cluster(5 if kind == Change.BEGIN else 4)
+    view = withhold_entries(run, monkeypatch)
+    addrs = {k: f"host{k}" for k in voters}
+    done(run, 1, kind=kind, voters=voters, addrs=addrs, unsafe=True)
+    for member in {2, 3} - run.world.nodes[1].raft.prs.voter_ids():
+        run.kill(member)
+    if leader != 1:
+        run.world.nodes[1].consensus.transfer_leader(leader)
+    assert run.wait(5000.0, lambda: why_not_serving(view.facts()))
+    assert run.wait(20_000.0, lambda: judge(view.facts()).leader == leader)
+    run.kill(dead)
+    assert run.wait(5000.0, lambda: not judge(view.facts()).leader)
+    assert view.leader == leader
