@@ -406,8 +406,8 @@ class ClusterView:
             stalled_index=self.sync.stalled_index(),
             # The end of a joint state needs no majority that is not needed already.
             changing=not pending <= {"FINALIZE", "ROLLBACK"},
-            ending=not pending.isdisjoint({"FINALIZE", "ROLLBACK"}),
-            rolling_back="ROLLBACK" in pending,
+            finalizing=self.sync.finalizing(),
+            rolling_back=self.sync.rolling_back(),
             future_voters=self.future_voters,
             remedies=self._remedies(missing),
             lost_voters=self.lost_voters,

@@ -43,8 +43,9 @@ class Facts:
     unreached: Mapping[int, Collection[int]] = field(default_factory=dict)
     stalled_index: int = 0  # An entry that has been uncommitted for too long; 0 if none.
     changing: bool = False  # An unapplied entry in the log will change the majorities.
-    ending: bool = False  # A Finalize or a Rollback is in the log, so no rollback can begin.
-    rolling_back: bool = False  # It is a Rollback.
+    # The voters of the latest change that have its Finalize, and so vote for no rollback.
+    finalizing: Collection[int] = ()
+    rolling_back: bool = False  # This log has the Rollback of that change.
     # The nodes that a recorded change will make voters.
     future_voters: Collection[int] = ()
     # Advice for disconnected members that are known to run.

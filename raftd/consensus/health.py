@@ -142,16 +142,23 @@ def outvoted_reason(
 def can_roll_back(facts: Facts) -> bool:
     """Return whether `raftctl member abort` would undo a joint configuration, and then serve."""
     facts = facts.later or facts
-    if not facts.config.voters_outgoing or facts.ending:
+    if not facts.config.voters_outgoing or facts.rolling_back:
         return False
+    if facts.finalizing and _reaches_leader(facts):
+        return False  # The leader refuses it.
     # A member whose data differs still votes, and stores entries.
     judged = replace(_for_election(facts), differing=(), outvoted={})
-    return assess(judged, facts.voter_sets[-1]).spare >= 0
+    old = facts.voter_sets[-1]
+    return len(assess(judged, old.difference(facts.finalizing)).counted) >= majority(len(old))
+
+
+def _reaches_leader(facts: Facts) -> bool:
+    return bool(facts.leader) and facts.leader not in facts.missing
 
 
 def _for_election(facts: Facts) -> Facts:
     """Return the facts that matter without a leader: nobody can catch up, but everyone can vote."""
-    if facts.leader and facts.leader not in facts.missing:
+    if _reaches_leader(facts):
         return facts
     return replace(facts, lagging={}, outvoted={})
 
@@ -179,8 +186,8 @@ def _way_out(facts: Facts) -> str:
 def _last_resort(facts: Facts) -> str:
     """Return the advice for a majority that will not come back."""
     old = facts.voter_sets[-1]
-    all_run = len(old) > 1 and old.isdisjoint(facts.missing)
-    if not (all_run and can_roll_back(replace(facts, incomplete=()))):
+    all_vote = len(old) > 1 and old.isdisjoint({*facts.missing, *facts.finalizing})
+    if not (all_vote and can_roll_back(replace(facts, incomplete=()))):
         return "only if a majority is lost permanently, follow raftctl-recover(1)"
     # Incomplete logs elect the longest of them once each has heard of all the others.
     return in_lines(
@@ -461,7 +468,7 @@ def why_no_leader(facts: Facts) -> Problem:
         return lag
     majorities = _majorities(facts)
     without_quorum = [(voters, up) for voters, up in majorities if len(up) < majority(len(voters))]
-    if not without_quorum and facts.leader and facts.leader not in facts.missing:
+    if not without_quorum and _reaches_leader(facts):
         blocker = _commit_blocker(facts)
         if blocker is not None:
             return blocker
@@ -503,7 +510,7 @@ def _election_advice(facts: Facts) -> str:
     absent = facts.missing.keys() & member_ids(facts.config)
     repair = repairs({k: v for k, v in own_problems(facts).items() if k in absent})
     check = "check that every member can connect to every other: raftctl status on each"
-    if can_roll_back(replace(facts, ending=facts.ending and not facts.rolling_back)):
+    if can_roll_back(replace(facts, rolling_back=False)):
         # New voters that alone have a Rollback may not campaign, and refuse the shorter logs of the
         # old voters. Only a campaign by the old majority ends that.
         check = f"undo the change with `raftctl member abort`, or {check}"

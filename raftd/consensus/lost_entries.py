@@ -284,7 +284,10 @@ class LostEntries:
             end = max(end, self._acknowledged_before(rollback))
         growth = self._uncommitted_growth() or _Place(0, 0)
         config = self._raft.prs.to_conf_state()
+        finalize_term, finalize_index = self._cluster.sync.own_finalize()
         return LogReport(
+            finalize_term=finalize_term,
+            finalize_index=finalize_index,
             applied_voters=config.voters,
             applied_voters_outgoing=config.voters_outgoing,
             growth_term=growth.term,
@@ -326,7 +329,7 @@ class LostEntries:
             self._commit_growth(peer_id, _Place(report.growth_term, report.growth_index))
         if peer_id in self._raft.prs.progress:
             self._last_entries[peer_id] = _Place(report.term, report.index)
-            self._cluster.sync.heard_voters(peer_id, report)
+            self._cluster.sync.heard_log(peer_id, report)
         if self._has_space_for(peer_id):
             self._ends[peer_id] = self._reported_end(peer_id, report)
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])

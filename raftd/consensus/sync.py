@@ -51,8 +51,20 @@ class _Report(NamedTuple):
     stalled_index: int  # As reported by the member.
 
 
+class _Log(NamedTuple):
+    """A member's log. Entries are given by term and index, the order of elections."""
+
+    voters: list[set[int]]  # The applied ones: two sets if joint, none if it runs 0.3.0.
+    end: tuple[int, int]
+    finalize: tuple[int, int]  # An unapplied one; zeros if there is none, or it runs 0.3.0.
+
+
 def _halves(*lists: Sequence[int]) -> list[set[int]]:
     return [{*voters[:MEMBERS_MAX]} for voters in lists if voters]
+
+
+def _lacks_finalize(log: _Log) -> bool:
+    return bool(log.voters) and not any(log.finalize)
 
 
 def _replaces(later: list[set[int]], own: list[set[int]]) -> bool:
@@ -76,8 +88,7 @@ class Sync:
         self._raft = context.raft
         self._samples: deque[_Sample] = deque()
         self._reports: dict[int, _Report] = {}
-        # Each member's applied voters: two sets if joint, none if it runs 0.3.0.
-        self._voters_of: dict[int, list[set[int]]] = {}
+        self._logs: dict[int, _Log] = {}
         # Each with the member's last entry at that time. Once it has more, the failure is over.
         self._snapshot_failures: dict[int, tuple[Problem, int]] = {}
         self._unmoved: dict[int, _Unmoved] = {}  # On a leader, for connected members.
@@ -129,14 +140,18 @@ class Sync:
         )
         self.sample()
 
-    def heard_voters(self, peer_id: int, report: LogReport) -> None:
-        """Record a member's report of its voters."""
-        self._voters_of[peer_id] = _halves(report.applied_voters, report.applied_voters_outgoing)
+    def heard_log(self, peer_id: int, report: LogReport) -> None:
+        """Record a member's report of its log."""
+        self._logs[peer_id] = _Log(
+            _halves(report.applied_voters, report.applied_voters_outgoing),
+            max((report.term, report.index), (report.last_term, report.last_index)),
+            (report.finalize_term, report.finalize_index),
+        )
 
     def forget(self, peer_id: int) -> None:
         """Forget a disconnected member. It must catch up before it counts again."""
         self._reports.pop(peer_id, None)
-        self._voters_of.pop(peer_id, None)
+        self._logs.pop(peer_id, None)
         self._unmoved.pop(peer_id, None)
 
     def snapshot_failed(self, member: int, reason: str, advice: str = "") -> None:
@@ -203,8 +218,45 @@ class Sync:
         A member of 0.3.0 is assumed to have this node's voters.
         """
         own = self._own_voters()
-        halves = self._voters_of.get(member) or own
+        halves = self._voters_of(member) or own
         return len(halves) > 1 and halves != (self.later_voters() or own)
+
+    def own_finalize(self) -> tuple[int, int]:
+        """Return the term and index of this log's last unapplied Finalize; zeros if it has none."""
+        term = self._raft.raft_log.term
+        return max(((term(i), i) for i in self._context.unapplied("FINALIZE")), default=(0, 0))
+
+    def finalizing(self) -> set[int]:
+        """Return the voters that a Finalize in their logs keeps from voting for a rollback.
+
+        If any log has that entry, so may those of which there is no report.
+        """
+        own, log = self._own_voters(), self._raft.raft_log
+        halves = self.later_voters() or own
+        if len(halves) < 2:
+            return set()
+        end = log.last_term(), log.last_index()
+        logs = self._logs | {self._raft.id: _Log(own, end, self.own_finalize())}
+        entries = [one.finalize for one in logs.values() if self._is_undecided(one.finalize[1])]
+        if not entries:
+            return set()
+        new, old = halves
+        holders = {k for k in new | old if k not in logs or logs[k].end >= min(entries)}
+        # A later leader has overruled an entry if a longer log lacks it.
+        ends = [logs[k].end for k in holders & old & logs.keys() if _lacks_finalize(logs[k])]
+        return {k for k in holders if not ends or (k in logs and logs[k].end > max(ends))}
+
+    def rolling_back(self) -> bool:
+        """Return whether this log has a Rollback of the latest reported change."""
+        return any(map(self._is_undecided, self._context.unapplied("ROLLBACK")))
+
+    def _is_undecided(self, index: int) -> bool:
+        """Return whether an entry comes after those from which the latest voters result."""
+        ahead = (applied for applied, _ in self._ahead())
+        return index > max(ahead, default=self._raft.raft_log.applied)
+
+    def _voters_of(self, member: int) -> list[set[int]]:
+        return self._logs[member].voters if member in self._logs else []
 
     def _own_voters(self) -> list[set[int]]:
         config = self._raft.prs.to_conf_state()
@@ -214,7 +266,7 @@ class Sync:
         """Yield the applied index and the voters of each member that is ahead of this node."""
         applied = self._raft.raft_log.applied
         for member, report in self._reports.items():
-            if report.applied > applied and (halves := self._voters_of.get(member)):
+            if report.applied > applied and (halves := self._voters_of(member)):
                 yield report.applied, halves
 
     def _missed_leader(self) -> bool:

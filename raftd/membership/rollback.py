@@ -198,9 +198,16 @@ def _not_elected(node: RaftLoop, old: Collection[int]) -> AdminError:
     missing = {k: why for k, why in node.cluster.missing().items() if k in old}
     running, incomplete = {*old} - missing.keys(), node.cluster.incomplete
     absent = {*missing, *(k for k in node.cluster.lost_voters if not node.cluster.reachable(k))}
+    finalizing = running & node.cluster.sync.finalizing()
+    if finalizing and len(running - finalizing) < majority(len(old)):
+        return AdminError(
+            Code.CAMPAIGN_LOST,
+            f"node {node.id} was not elected: other members have begun to finalize the change",
+            hint=node.cluster.no_leader_error().hint,
+        )
     if absent and len(running - incomplete) < majority(len(old)) <= len(running):
         return _waits_for_absent(running & incomplete, absent)
-    others = ids_in_words(running - {node.id})
+    others = ids_in_words(running - finalizing - {node.id})
     return AdminError(
         Code.CAMPAIGN_LOST,
         in_lines(

@@ -267,3 +267,64 @@ def test_an_abort_reaches_the_present_voters_if_the_only_reporter_has_missed_beg
     run.wait(3000.0)
     assert "start node 6 if" in advice_of(run, 3)  # Node 1 was removed.
     assert done(run, 3, seconds=30.0, kind=Change.ABORT).after.voters == voters
+
+
+def stop_with_end(cluster, holders, *, misses_begin=False, end="propose_finalize"):
+    """Stop a joint cluster when only the old voters ``holders`` have the ``end`` of its change."""
+    run = cluster()
+    if misses_begin:
+        run.kill(3)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 4, 5], addrs={4: "host4", 5: "host5"})
+    run.wait(2000.0)
+    for node_id in sorted({1, 2, 3, 4, 5} - {*holders}):
+        run.kill(node_id)
+    leader = run.world.nodes[1].engine
+    leader.call(getattr(leader.raw, end))
+    run.wait(100.0)
+    for node_id in holders:
+        run.kill(node_id)
+    return run
+
+
+@pytest.mark.parametrize(
+    ("holders", "misses_begin"), [([1], False), ([1, 2], False), ([1, 2], True)]
+)
+def test_all_members_advise_an_abort_if_an_old_majority_lacks_finalize(
+    cluster, holders, misses_begin
+):
+    run = stop_with_end(cluster, holders, misses_begin=misses_begin)
+    run.mend_all(but=[4, 5])
+    run.wait(3000.0)
+    advised = ["member abort" in advice_of(run, k) for k in (1, 2, 3)]
+    works = change(run, 1, 30.0, kind=Change.ABORT).response is not None
+    assert works == (holders == [1])
+    assert advised == [works] * 3
+
+
+@pytest.mark.parametrize("end", ["propose_finalize", "propose_rollback"])
+def test_the_end_of_an_earlier_change_in_the_log_does_not_rule_out_an_abort(cluster, end):
+    run = stop_with_end(cluster, [1], end=end)
+    run.mend_all(but=[1, 4, 5])
+    done(run, 2, seconds=30.0, kind=Change.ABORT)
+    run.mend_all(but=[1])
+    run.wait(3000.0)
+    done(run, 2, seconds=30.0, kind=Change.BEGIN, voters=[2, 4])
+    run.wait(2000.0)
+    for node_id in 2, 3, 4, 5:
+        run.kill(node_id)
+    run.mend_all(but=[3, 4, 5])
+    run.wait(3000.0)
+    assert "member abort" in advice_of(run, 1)
+    assert done(run, 1, seconds=30.0, kind=Change.ABORT).after.voters == [1, 2, 3]
+
+
+def test_a_finalize_that_a_later_leader_has_overruled_does_not_rule_out_an_abort(cluster):
+    run = stop_with_end(cluster, [1])
+    run.mend_all(but=[1])
+    assert run.serves(10_000.0)
+    for node_id in 2, 3, 4, 5:
+        run.kill(node_id)
+    run.mend_all(but=[3, 4, 5])
+    run.wait(3000.0)
+    assert all("member abort" in advice_of(run, k) for k in (1, 2))
+    assert done(run, 1, seconds=30.0, kind=Change.ABORT).after.voters == [1, 2, 3]

@@ -359,7 +359,7 @@ class Support(_message.Message):
     def __init__(self, version: _Optional[str] = ..., cluster_version_max: _Optional[int] = ..., cluster_version_allowed: _Optional[int] = ..., machines: _Optional[_Iterable[_Union[MachineSupport, _Mapping]]] = ..., lacking: _Optional[_Mapping[int, str]] = ...) -> None: ...
 
 class LogReport(_message.Message):
-    __slots__ = ("term", "index", "voters", "incomplete", "rollback_term", "rollback_index", "growth_term", "growth_index", "last_term", "last_index", "applied_voters", "applied_voters_outgoing")
+    __slots__ = ("term", "index", "voters", "incomplete", "rollback_term", "rollback_index", "growth_term", "growth_index", "last_term", "last_index", "applied_voters", "applied_voters_outgoing", "finalize_term", "finalize_index")
     TERM_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     VOTERS_FIELD_NUMBER: _ClassVar[int]
@@ -372,6 +372,8 @@ class LogReport(_message.Message):
     LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
     APPLIED_VOTERS_FIELD_NUMBER: _ClassVar[int]
     APPLIED_VOTERS_OUTGOING_FIELD_NUMBER: _ClassVar[int]
+    FINALIZE_TERM_FIELD_NUMBER: _ClassVar[int]
+    FINALIZE_INDEX_FIELD_NUMBER: _ClassVar[int]
     term: int
     index: int
     voters: _containers.RepeatedScalarFieldContainer[int]
@@ -384,7 +386,9 @@ class LogReport(_message.Message):
     last_index: int
     applied_voters: _containers.RepeatedScalarFieldContainer[int]
     applied_voters_outgoing: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., incomplete: _Optional[bool] = ..., rollback_term: _Optional[int] = ..., rollback_index: _Optional[int] = ..., growth_term: _Optional[int] = ..., growth_index: _Optional[int] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., applied_voters: _Optional[_Iterable[int]] = ..., applied_voters_outgoing: _Optional[_Iterable[int]] = ...) -> None: ...
+    finalize_term: int
+    finalize_index: int
+    def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ..., voters: _Optional[_Iterable[int]] = ..., incomplete: _Optional[bool] = ..., rollback_term: _Optional[int] = ..., rollback_index: _Optional[int] = ..., growth_term: _Optional[int] = ..., growth_index: _Optional[int] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., applied_voters: _Optional[_Iterable[int]] = ..., applied_voters_outgoing: _Optional[_Iterable[int]] = ..., finalize_term: _Optional[int] = ..., finalize_index: _Optional[int] = ...) -> None: ...
 
 class LeasePromise(_message.Message):
     __slots__ = ("timeout_us", "tick_us")

@@ -60,6 +60,6 @@ plant(
     "change-advises-abort",
     "an abort is advised although the old majority is gone",
     "change_advice",
-    ("raftd.consensus.health:can_roll_back", ".spare >= 0", ".spare >= -9"),
+    ("raftd.consensus.health:can_roll_back", ">= majority(len(old))", ">= 0"),
     needs=_OPERATOR,
 )

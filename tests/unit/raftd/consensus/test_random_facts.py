@@ -89,7 +89,7 @@ def random_facts(rng: Random) -> Facts:
         unreached={k: some(rng, members - {k}, cut) for k in some(rng, IDS - {node}, 0.9) if cut},
         stalled_index=9 * (rng.random() < 0.05),
         changing=rng.random() < 0.1,
-        ending=ending,
+        finalizing=some(rng, members, 0.5) if ending else (),
         rolling_back=ending and rng.random() < 0.5,
         future_voters=() if config.voters_outgoing else some(rng, IDS),
         remedies=dict.fromkeys(some(rng, missing), "check its certificate"),
@@ -173,7 +173,8 @@ def test_a_change_has_obstacles_or_voters_that_can_serve(samples: list[Facts]) -
 def node_with(facts: Facts) -> Any:
     """Return as much of a node as `member status` reads."""
     config, leads = facts.config, facts.leader == facts.node_id
-    pending = ["ROLLBACK" if facts.rolling_back else "FINALIZE"] if facts.ending else []
+    is_ending = facts.rolling_back or facts.node_id in facts.finalizing
+    pending = ["ROLLBACK" if facts.rolling_back else "FINALIZE"] if is_ending else []
     pending += ["BEGIN"] if facts.changing else []
     raft = Stub(
         prs=Stub(

@@ -57,17 +57,19 @@ def test_only_nodes_that_may_be_down_are_to_be_started():
 
 
 @pytest.mark.parametrize(
-    ("missing", "ending", "aborts"),
+    ("missing", "finalizing", "aborts"),
     [
-        ((4, 5), False, True),
-        ((4, 5), True, False),
-        ((2, 3), False, False),
-        ((2, 3, 4, 5), False, False),
+        ((4, 5), (), True),
+        ((4, 5), (1,), True),
+        ((3, 4, 5), (1,), False),
+        ((4, 5), (2, 3), False),
+        ((2, 3), (), False),
+        ((2, 3, 4, 5), (), False),
     ],
 )
-def test_an_abort_is_advised_only_if_it_can_succeed(missing, ending, aborts):
+def test_an_abort_is_advised_only_if_it_can_succeed(missing, finalizing, aborts):
     found = judge(
-        facts(config=JOINT, leader=0, missing=dict.fromkeys(missing, "down"), ending=ending)
+        facts(config=JOINT, leader=0, missing=dict.fromkeys(missing, "down"), finalizing=finalizing)
     )
     advice = found.reasons[0].advice
     assert ("member abort" in advice, "raftctl-recover" in advice) == (aborts, not aborts)
