@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import random
 import socket
 import ssl
@@ -365,6 +366,10 @@ async def _connect(
         ) from None
     except TimeoutError:
         raise TimeoutError(f"no connection within {timeouts.connect:g} s") from None
+    except OSError as error:
+        if error.errno and not isinstance(error, socket.gaierror):
+            error.strerror = os.strerror(error.errno)  # asyncio says only "Connect call failed".
+        raise
     return dialer
 
 

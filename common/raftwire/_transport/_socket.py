@@ -154,7 +154,7 @@ def _cannot_reach(url: str, error: OSError) -> AdminError:
     elif error.errno == ECONNREFUSED:
         why = "connection refused: nothing listens on this port"
         hint = "is raftd running, and is this the port of its --client-listen?"
-    else:
-        why = f"cannot connect: {error.strerror or error}"
+    else:  # asyncio says only "Connect call failed".
+        why = f"cannot connect: {os.strerror(error.errno) if error.errno else error}"
     details = {"socket": url, "errno": name}
     return AdminError(Code.CONNECT, f"{url}: {why}", hint=hint, details=details)

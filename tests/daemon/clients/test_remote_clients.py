@@ -1,6 +1,7 @@
 """The clients by URL: discovery, failover, certificates, and errors that name their cause."""
 
 import asyncio
+import errno
 import shutil
 import signal
 import socket
@@ -12,7 +13,7 @@ import pytest
 
 from raftctl.ports import free_port
 from raftwire import AdminError, AsyncClient, Client, Code, LocalError, Outcome
-from raftwire._transport import _channel
+from raftwire._transport import _channel, _socket
 from raftwire.admin import new_key
 from tests.harness.certificates import Authority
 from tests.harness.ctl import raftctl
@@ -277,6 +278,11 @@ def test_each_failure_to_connect_names_its_cause(cluster, plain, connect, tmp_pa
     )
     said = refusal(connect(url.replace("https", "http"), timeout=1))
     assert "speaks TLS" in said or "needs https://" in said
+
+
+def test_the_cause_is_named_although_asyncio_leaves_it_out():
+    error = OSError(errno.EHOSTUNREACH, "Connect call failed ('127.0.0.1', 1)")
+    assert "No route to host" in _socket.cannot_connect("http://127.0.0.1:1", error).message
 
 
 def test_a_port_without_tls_is_not_waited_for(cluster, plain, connect):

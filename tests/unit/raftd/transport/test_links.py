@@ -14,7 +14,7 @@ import pytest
 from raft.eraftpb import ConfState
 from raftd.membership.addresses import AddressBook
 from raftd.membership.diagnosis import Diagnosis
-from raftd.transport.dial import ONCE, Dialer, Timeouts, dial
+from raftd.transport.dial import ONCE, Dialer, Timeouts, dial, error_in_words
 from raftd.transport.links import Link, Outbound
 from raftwire.frame import encode_frame
 from raftwire.peer import Expectations, Hello, HelloReply
@@ -139,3 +139,11 @@ def test_the_silence_of_a_peer_is_reported_from_its_beginning() -> None:
         return found
 
     assert asyncio.run(reasons()) == [f"connected, but silent for {n} s" for n in (3, 4, 5)]
+
+
+def test_a_failure_to_connect_names_its_cause_on_the_standard_loop() -> None:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        with pytest.raises(ConnectionRefusedError) as raised:
+            asyncio.run(dial(f"127.0.0.1:{unused.getsockname()[1]}", MINE, Hello.RAFT))
+    assert error_in_words(raised.value) == "connection refused"
