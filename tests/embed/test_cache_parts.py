@@ -1,5 +1,7 @@
 """The parts of a cache stay consistent, whichever reads have filled or deleted them."""
 
+import random
+import threading
 from functools import cached_property
 from itertools import product
 from types import SimpleNamespace
@@ -80,3 +82,81 @@ def test_a_call_gets_the_attribute_that_a_read_has_deleted(start, fallback):
     before = pair.show()
     pair.drop()
     assert pair.show() == pair.show() == before
+
+
+class Indexes(raftd.Replicated):
+    def __init__(self):
+        self._a, self._b, self._locks = [], [], []
+        self._client = SimpleNamespace(requests=0)
+
+    @cached_property
+    def _size(self):
+        return len(self._a)
+
+    @raftd.readonly
+    def read(self, steps):
+        for step, name in steps:
+            if step == "lock":
+                self.fill("_locks", threading.Lock())
+            elif step == "fill":
+                self.fill(name, 1)
+            elif step == "send":
+                self._client.requests += 1
+            else:
+                getattr(self, "_size" if step == "size" else name)
+
+    def fill(self, name, item):
+        if not hasattr(self, f"{name}_is_built"):
+            getattr(self, name).append(item)
+            setattr(self, f"{name}_is_built", True)
+        assert len(getattr(self, name)) == 1
+
+
+@pytest.mark.parametrize("reveal", ["size", "send", "lock"])
+def test_random_reads_join_visible_and_hidden_caches(start, reveal):
+    class Many(raftd.Replicated):
+        def __init__(self):
+            for seed in range(60):
+                setattr(self, f"n{seed}", Indexes())
+
+    many, steps = start(Many)[1], list(product(["fill", "look", reveal], ["_a", "_b"]))
+    for seed in range(60):
+        read, rng = getattr(many, f"n{seed}").read, random.Random(seed)
+        read([("fill", "_b")])
+        read([("fill", "_a"), (reveal, "")])
+        for _ in range(4):
+            rng.choice([read, read.blocking])(rng.sample(steps, 2))
+
+
+class Defaults(raftd.Replicated):
+    _a = _b = 0
+    _x, _y = [], []
+
+    def __init__(self):
+        self._a = self._b = self._c = 1
+
+    @raftd.readonly
+    def read(self, name, *value):
+        (setattr if value else delattr)(self, name, *value)
+
+    @raftd.replicated
+    def names(self):
+        return list(vars(self))
+
+
+def test_the_order_of_vars_in_a_call_does_not_depend_on_the_member(start):
+    defaults = start(Defaults)[1]
+    before = defaults.names()
+    defaults.read("_y", [1])
+    assert defaults.names() == before
+    del defaults._a
+    defaults._a = 1
+    assert defaults.names() == before
+
+
+def test_calls_do_not_pay_for_the_locks_that_reads_have_deleted(start):
+    defaults = start(Defaults)[1]
+    for number in range(5):
+        setattr(defaults, f"_{number}", threading.Lock())
+        defaults.read(f"_{number}")
+    assert len(defaults._raftd.state.deleted_names[""]) <= 1

@@ -166,7 +166,7 @@ class Watch:
             after = private.present(instance, key[1])
             if (is_same := are_equal(before, after)) or _serves_process(state, before, after):
                 if not is_same:
-                    advice.give(advice.warn_of_trace, state, *key)
+                    self.ties.note_visible(key)
                 if not (is_same and self._hand_over(instance, key)):
                     state.untraced.pop(key, None)
                 changed.discard(key)
@@ -207,13 +207,13 @@ class Watch:
         hidden = {key for key in self._seen if self._hides(key)}
         visible = (self._used.keys() & state.untraced.keys()) | (self._seen & state.handed_out)
         if hidden and (is_tied or any(caches.is_filled(state, key) for key in visible)):
-            others = caches.whole(state, hidden) - self._seen
+            others = hidden.union(*caches.groups_of(state, hidden)) - self._seen
             left: dict[Attribute, Any] = {
                 key: Saved(self._hidden.get(key, before)).copy
                 for key in hidden - state.from_setters
                 if (before := state.untraced.get(key)) is not None
             }
-            publish.reset(state, others, left)
+            publish.reset(state, set(filter(self._hides, others - state.from_setters)), left)
 
     def _save_aliases(self, key: Attribute) -> None:
         if key in self._groups or key not in self._state.aliases:
@@ -314,7 +314,7 @@ class Watch:
         with self._state.trace_lock:
             self._see(key)
             if not value:
-                caches.note_names(self._state, instance, key)
+                caches.note_deletion(self._state, key)
             if self._hides(key):
                 self._hidden[key] = value
                 return True

@@ -11,7 +11,7 @@ from raftd.objects.format import log
 from raftd.objects.format.codec import decode
 from raftd.objects.format.features import applying, using_schemas
 from raftd.objects.state import advice
-from raftd.objects.state.base import Scope, Stateful, attributes_of, dict_of, is_private, layout
+from raftd.objects.state.base import Scope, Stateful, dict_of, layout
 from raftd.objects.state.equality import are_equal
 from raftd.objects.state.private import belongs_to_process, is_resource, is_watched, present
 from raftd.objects.state.shapes import has_been
@@ -113,17 +113,12 @@ def is_shared(state: State, key: Attribute, asking: object = None) -> bool:
     return bool(trace and trace.is_shared)
 
 
-def note_names(state: State, instance: Stateful, key: Attribute) -> None:
-    """Note an object's private names before a read or a setter deletes one.
-
-    Calls must still get that attribute, and in the same order as on the other members.
-    """
+def note_deletion(state: State, key: Attribute) -> None:
+    """Note an attribute that a read or a setter is about to delete, since calls still get it."""
     path, name = key
-    known = state.own_names.get(path, [])
-    if name not in known and state.untraced.get(key) != ():
-        names = filter(is_private, attributes_of(instance))
-        own = [each for each in names if state.untraced.get((path, each)) != ()]
-        state.own_names[path] = list(dict.fromkeys(known + own))
+    known = state.deleted_names.get(path, [])
+    others = [each for each in known if each != name and state.untraced.get((path, each))]
+    state.deleted_names[path] = [*others, name]
 
 
 def groups_of(state: State, keys: set[Attribute]) -> list[set[Attribute]]:

@@ -75,7 +75,7 @@ class State:
         self.tied_properties: set[Attribute] = set()  # Cached ones that were filled with those.
         self.traces: dict[Attribute, Any] = {}  # For some of those; see `visits.Trace`.
         self.caches: dict[Attribute, set[Attribute]] = {}  # See `caches.note_parts`.
-        self.own_names: dict[str, list[str]] = {}  # By path; see `caches.note_names`.
+        self.deleted_names: dict[str, list[str]] = {}  # By path; see `caches.note_deletion`.
         self.read_aids: dict[Attribute, Any] = {}  # See `visits.Aids`.
         self.aliases: dict[Attribute, set[Any]] = {}  # See `aliases`.
         # By id: the path and value of objects that ``__init__`` made, and that rows replaced.

@@ -26,6 +26,12 @@ class Ties:
         self.getters: dict[Attribute, set[Attribute]] = {}  # What computing them has used.
         self._unhidden: set[Attribute] = set()
         self._kept: set[Attribute] = set()  # Beside a part that a snapshot cannot reset.
+        self._has_visible = False
+
+    def note_visible(self, key: Attribute) -> None:
+        """Note a change that is not set aside, since methods must get its lock or callback."""
+        advice.give(advice.warn_of_trace, self._state, *key)
+        self._has_visible = True
 
     def find(self, used: set[Attribute]) -> bool:
         """Return whether the read has tied any of the attributes that it has used."""
@@ -39,6 +45,7 @@ class Ties:
         lasting = self._join_properties(filled, stored) if self.properties else []
         if (
             self.bypassed
+            or self._has_visible
             or filled & state.unhidden
             or not state.tied_properties.isdisjoint(self.properties)
         ):

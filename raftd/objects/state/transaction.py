@@ -141,22 +141,27 @@ class ObjectTransaction:
             else:
                 values[name] = value
         # Private attributes are copied on first access, but a class attribute would hide these.
-        names = list(dict_of(original))  # First, since a read may be about to delete one.
-        if former := self.state.own_names.get(path):
-            names = [name for name in former if name not in slots] + names
+        with self.state.trace_lock:
+            deleted = self.state.deleted_names.get(path, ())
+            names = [*dict_of(original), *deleted]
+            hooked = [*attributes_of(original), *deleted] if declared.has_own_getattr else ()
+        count = len(values)
         for name in names:
-            if name != "_raftd" and name not in rows and is_private(name) and hasattr(kind, name):
+            is_unstored = name != "_raftd" and name not in rows and is_private(name)
+            if is_unstored and hasattr(kind, name) and name not in slots:
                 self.borrow(instance, name)
         if applying.features.tracks_private:
-            if declared.has_own_getattr:
-                names = list(attributes_of(original))
-                for name in self.state.own_names.get(path, []) + names:
-                    self.borrow(instance, name)
+            for name in hooked:
+                self.borrow(instance, name)
             for name in private.class_values(kind):
                 if name not in values:
                     with self.state.trace_lock:
                         before = self.state.untraced.get((path, name)) or (getattr(kind, name),)
                         self._lend(instance, name, before[0])
+        if len(values) > count and applying.features.ignores_caches:
+            # Their order in the program's object depends on this member's reads and restarts.
+            for name in sorted(list(values)[count:]):
+                values[name] = dict.pop(values, name)
         return instance
 
     def borrow(self, instance: Stateful, name: str) -> None:
