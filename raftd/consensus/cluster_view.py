@@ -424,11 +424,17 @@ class ClusterView:
         unheard = (k for k in (*new, *old) if not (self.reports and self.reports.heard_of(k, 0.0)))
         missing = self._disconnected({*facts.missing, *unheard})
         unknown = missing.keys() - facts.missing.keys()
+        # An earlier report may omit the new voters only because its sender did not know them yet.
+        voters = self.members.voter_ids()
+        unreached = {
+            k: unknown.union(known) if self.sync.is_furthest(k) else voters.intersection(known)
+            for k, known in facts.unreached.items()
+        }
         return replace(
             facts,
             config=ConfState(voters=sorted(new), voters_outgoing=sorted(old)),
             missing=missing,
-            unreached={k: unknown.union(known) for k, known in facts.unreached.items()},
+            unreached=unreached,
             remedies=self._remedies(missing),
         )
 

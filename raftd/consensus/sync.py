@@ -212,6 +212,10 @@ class Sync:
         _, latest = max(self._ahead(), key=lambda one: one[0], default=(0, own))
         return [] if latest == own else latest
 
+    def is_furthest(self, member: int) -> bool:
+        """Return whether a member has reported as high an applied index as any other."""
+        return member in self._reports and self._reports[member].applied == self._furthest()
+
     def missed_end(self, member: int) -> bool:
         """Return whether a member is still in a joint configuration that has ended.
 

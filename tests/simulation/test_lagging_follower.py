@@ -8,6 +8,7 @@ from raftd.consensus.health import judge, why_not_serving
 from raftd.consensus.lost_entries import LostEntries
 from raftwire.errors import Code
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.simulation.engine.events import CALL
 from tests.simulation.test_combined import cluster, done
 
 __all__ = ["cluster"]
@@ -166,3 +167,24 @@ def test_its_leader_needs_a_quorum_of_the_later_voters(
     run.kill(dead)
     assert run.wait(5000.0, lambda: not judge(view.facts()).leader)
     assert view.leader == leader
+
+
+@pytest.mark.parametrize("late_ms", [400.0, 1200.0])
+def test_it_stays_ready_if_it_hears_of_new_voters_before_its_leader_reports_them(
+    cluster, monkeypatch, late_ms
+):
+    run = cluster()
+    done(run, 1, kind=Change.CHANGE, voters=[1], learners=[2, 3])
+    run.sever({link for a in (2, 3) for b in (4, 5) for link in ((a, b), (b, a))})
+    carry, view = run.carry, run.world.nodes[3].consensus.cluster
+
+    def carry_late(*args):
+        run.at(late_ms if args[:2] == (1, 3) else 0.0, CALL, lambda: carry(*args))
+
+    monkeypatch.setattr(run, "carry", carry_late)
+    run.wait(3000.0)
+    addrs = {4: "host4", 5: "host5"}
+    done(run, 1, kind=Change.CHANGE, voters=[1, 4, 5], learners=[2, 3], addrs=addrs)
+    assert run.wait(1000.0, view.sync.later_voters)
+    assert not run.wait(2000.0, lambda: not judge(view.facts()).ready)
+    assert view.members.voter_ids() == {1, 4, 5}
