@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import random
+import re
 import socket
 import ssl
 import struct
@@ -367,8 +368,11 @@ async def _connect(
     except TimeoutError:
         raise TimeoutError(f"no connection within {timeouts.connect:g} s") from None
     except OSError as error:
-        if error.errno and not isinstance(error, socket.gaierror):
-            error.strerror = os.strerror(error.errno)  # asyncio says only "Connect call failed".
+        # asyncio says only "Connect call failed". For a host with several addresses, it keeps the
+        # error numbers only in its text.
+        numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\]", str(error)))
+        if numbers and not isinstance(error, socket.gaierror):
+            error.strerror = ", ".join(os.strerror(int(number)) for number in numbers)
         raise
     return dialer
 

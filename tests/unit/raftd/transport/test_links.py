@@ -141,9 +141,16 @@ def test_the_silence_of_a_peer_is_reported_from_its_beginning() -> None:
     assert asyncio.run(reasons()) == [f"connected, but silent for {n} s" for n in (3, 4, 5)]
 
 
-def test_a_failure_to_connect_names_its_cause_on_the_standard_loop() -> None:
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        with pytest.raises(ConnectionRefusedError) as raised:
-            asyncio.run(dial(f"127.0.0.1:{unused.getsockname()[1]}", MINE, Hello.RAFT))
+@pytest.mark.parametrize("addresses", [1, 2])
+def test_a_failure_to_connect_names_its_cause_on_the_standard_loop(
+    monkeypatch: pytest.MonkeyPatch, addresses: int
+) -> None:
+    with socket.socket() as one, socket.socket() as other:
+        found = []
+        for unused in (one, other)[:addresses]:
+            unused.bind(("127.0.0.1", 0))
+            found.append((unused.family, unused.type, 0, "", unused.getsockname()))
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_: found)
+        with pytest.raises(OSError, match="Errno") as raised:
+            asyncio.run(dial("peer.test:1", MINE, Hello.RAFT))
     assert error_in_words(raised.value) == "connection refused"
