@@ -17,6 +17,7 @@ import pytest
 
 import raftd
 from raftd.objects.format import classes
+from raftd.objects.state.publish import empty_caches
 from raftd.objects.state.runner import run_read
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -254,6 +255,39 @@ def test_no_call_sees_a_change_that_follows_the_end_of_another_use(member, ways)
         has_fetched.wait()
         second(append)
     assert node.call("seen") == [0, []]
+
+
+def test_a_call_without_private_attributes_does_not_wait_for_a_read_that_copies_one(member):
+    """The copy may be waiting for a lock that the method holds."""
+    node = member(raftd.ReplicatedCounter, 4)
+    node.call("add", 1)
+    with ThreadPoolExecutor(1) as pool, node.machine.state.trace_lock:
+        assert pool.submit(node.call, "add", 1).result(timeout=20) == 2
+
+
+@pytest.mark.parametrize("fallback", [{"_level": 9, "_log": 9}, {"__getattr__": lambda *_: 9}])
+def test_attributes_are_deleted_and_reset_while_a_call_lists_them(member, fallback):
+    node, numbers = member(type("Dial", (Dial,), fallback), 4), random.Random(0)
+    state = node.machine.state
+
+    def change():
+        for name in numbers.choices(["_level", "_log", None], k=2):
+            if name is None:
+                empty_caches(state)
+            else:
+                node.root.look(lambda dial, name=name: vars(dial).pop(name, None))
+
+    class Interrupted(dict):
+        def get(self, *args):
+            if not state.is_locked_here():
+                pool.submit(change).result()
+            return super().get(*args)
+
+    state.deleted_names = Interrupted()
+    with ThreadPoolExecutor(1) as pool:
+        for _ in range(100):
+            change()
+            assert node.call("seen") == [0, []]
 
 
 class StoredDial(Dial):

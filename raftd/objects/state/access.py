@@ -314,7 +314,7 @@ class Watch:
         with self._state.trace_lock:
             self._see(key)
             if not value:
-                caches.note_deletion(self._state, key)
+                caches.note_deletion(self._state, instance, key)
             if self._hides(key):
                 self._hidden[key] = value
                 return True

@@ -113,11 +113,14 @@ def is_shared(state: State, key: Attribute, asking: object = None) -> bool:
     return bool(trace and trace.is_shared)
 
 
-def note_deletion(state: State, key: Attribute) -> None:
-    """Note an attribute that a read or a setter is about to delete, since calls still get it."""
+def note_deletion(state: State, instance: Stateful, key: Attribute) -> None:
+    """Note an attribute that a read or a setter is about to delete, since calls still get it.
+
+    The name stays after a reset: a call takes no lock, and may just have missed it in the object.
+    """
     path, name = key
-    known = state.deleted_names.get(path, [])
-    others = [each for each in known if each != name and state.untraced.get((path, each))]
+    known = (each for each in state.deleted_names.get(path, ()) if each != name)
+    others = [each for each in known if state.untraced.get((path, each), present(instance, each))]
     state.deleted_names[path] = [*others, name]
 
 

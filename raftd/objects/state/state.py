@@ -34,8 +34,9 @@ class State:
         self.objects: dict[str, Any] = {"": root}  # By path.
         self.history = History()
         self.lock = new_rlock()
-        # For `untraced` and the like. Unlike `lock` it is never held while a method of the program
-        # runs, so one that holds a lock of its own can wait for it.
+        # For `untraced` and the like. Unlike `lock` it is not held while a read or a setter runs.
+        # But copying a value under it runs code such as ``__getstate__``, which may wait for a lock
+        # of the program. So a method takes it only for a private attribute or a value of the class.
         self.trace_lock = new_rlock()
         self.watches: set[Any] = set()  # Each `access.Watch` that is using private attributes.
         self.reader = 0  # The thread that runs a read-only method.

@@ -141,18 +141,16 @@ class ObjectTransaction:
             else:
                 values[name] = value
         # Private attributes are copied on first access, but a class attribute would hide these.
-        with self.state.trace_lock:
-            deleted = self.state.deleted_names.get(path, ())
-            names = [*dict_of(original), *deleted]
-            hooked = [*attributes_of(original), *deleted] if declared.has_own_getattr else ()
-        count = len(values)
-        for name in names:
+        # The deleted names are read last, since a read may be about to delete another.
+        count, deleted = len(values), self.state.deleted_names
+        for name in [*dict_of(original), *deleted.get(path, ())]:
             is_unstored = name != "_raftd" and name not in rows and is_private(name)
             if is_unstored and hasattr(kind, name) and name not in slots:
                 self.borrow(instance, name)
         if applying.features.tracks_private:
-            for name in hooked:
-                self.borrow(instance, name)
+            if declared.has_own_getattr:
+                for name in [*attributes_of(original), *deleted.get(path, ())]:
+                    self.borrow(instance, name)
             for name in private.class_values(kind):
                 if name not in values:
                     with self.state.trace_lock:
