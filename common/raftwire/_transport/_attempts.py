@@ -389,6 +389,16 @@ def not_taken(path: str) -> AdminError:
     return AdminError(Code.TIMEOUT, message, details={"socket": path})
 
 
+def not_resolved(endpoint: str) -> AdminError:
+    """Return the error of a lookup that has outlasted an attempt; later attempts wait longer."""
+    return AdminError(
+        Code.CONNECT,
+        f"{endpoint}: the host name does not resolve: the resolver did not answer in time",
+        hint="check this host's name servers, or raise the timeout",
+        details={"socket": endpoint, "errno": "ETIMEDOUT"},
+    )
+
+
 def not_greeted(endpoint: str) -> AdminError:
     """Return the error of a connection on which the client's hello was not answered."""
     other = "the port needs https://" if endpoint.startswith("http:") else "this is another service"

@@ -11,7 +11,7 @@ from time import monotonic
 from typing import Any, Final
 from weakref import ref
 
-from raftwire._transport._attempts import Failover, abandoned, not_greeted, not_taken
+from raftwire._transport._attempts import Failover, abandoned, not_greeted, not_resolved, not_taken
 from raftwire._transport._channel import Channel
 from raftwire._transport._interrupts import raise_if_interrupt
 from raftwire._transport._socket import (
@@ -69,7 +69,7 @@ class Connection:
             self._sock = connect(endpoint)
             return
         try:
-            addresses = numeric_addresses(url) or _look_up(url, deadline, waits)
+            addresses = numeric_addresses(url) or _look_up(endpoint, url, deadline, waits)
             for left, (family, address) in zip(
                 range(len(addresses), 0, -1), addresses, strict=True
             ):
@@ -237,7 +237,7 @@ def _is_wait_over(error: OSError) -> bool:
     )
 
 
-def _look_up(url: Url, deadline: float, waits: Waits) -> list[Address]:
+def _look_up(endpoint: str, url: Url, deadline: float, waits: Waits) -> list[Address]:
     """Resolve a name in a thread, because the resolver takes no timeout."""
     if sys.is_finalizing():  # No thread would run.
         return resolve(url)
@@ -263,7 +263,7 @@ def _look_up(url: Url, deadline: float, waits: Waits) -> list[Address]:
         return resolve(url)
     waits.sleep(deadline - monotonic(), done)
     if not result:
-        raise socket.gaierror(socket.EAI_AGAIN, "the resolver did not answer in time")
+        raise not_resolved(endpoint)
     if isinstance(result[0], OSError):
         raise result[0]
     return result[0]

@@ -12,7 +12,7 @@ from os import getpid, read
 from time import monotonic
 from typing import Any, Final, Literal, cast
 
-from raftwire._transport._attempts import Failover, not_greeted, not_taken
+from raftwire._transport._attempts import Failover, not_greeted, not_resolved, not_taken
 from raftwire._transport._channel import Channel
 from raftwire._transport._selector import SelectorTransport, unclaimed
 from raftwire._transport._socket import (
@@ -118,6 +118,7 @@ class AsyncConnection(asyncio.Protocol):
         self._is_checked = False  # By `has_ended`, since the last flush.
         # When the connection setup last made progress; 0: it has not begun.
         self._progress_at = 0.0
+        self._timed_out = not_greeted  # Makes the error for the present step of the setup.
         self._dialing = self.loop.create_task(self._dial(unproven), name="raftwire connect")
         self._dialing.add_done_callback(self._dial_ended)
         owner.wakers.add(self.close)  # Last, because an interrupt may leave the object incomplete.
@@ -147,7 +148,9 @@ class AsyncConnection(asyncio.Protocol):
             self.close()
 
     async def _dial_tcp(self, url: Url, unproven: bool) -> socket.socket:
+        self._timed_out = not_resolved
         addresses = numeric_addresses(url) or await self.loop.run_in_executor(None, resolve, url)
+        self._timed_out = not_greeted
         failure = OSError("the name has no address")
         for index, (family, address) in enumerate(addresses):
             # All but the last address get a short time, so that the next is reached in time.
@@ -201,7 +204,7 @@ class AsyncConnection(asyncio.Protocol):
             late = max(0.0, (self._progress_at or now) - began_at)
             limit = deadline if prepared else min(connect_by + late, max(connect_by, deadline))
             if now >= limit:
-                raise (not_taken if prepared else not_greeted)(channel.endpoint)
+                raise (not_taken if prepared else self._timed_out)(channel.endpoint)
             if not prepared:
                 self.flush_soon()
             changed: asyncio.Future[None] = self.loop.create_future()

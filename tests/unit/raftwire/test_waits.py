@@ -120,9 +120,10 @@ def test_a_resolver_that_hangs_does_not_outlast_the_timeout(kind, monkeypatch):
 
     monkeypatch.setattr(socket, "getaddrinfo", hang)
     client = kind("http://localhost:1", timeout=0.1)
-    with pytest.raises(AdminError, match="CONNECT"):
+    with pytest.raises(AdminError, match=r"CONNECT.*the resolver did not answer") as raised:
         client.status() if kind is Client else asyncio.run(ask(client))
     over.set()
+    assert raised.value.details["errno"] == "ETIMEDOUT"  # So it is retried while there is time.
 
 
 def test_a_name_is_resolved_where_no_thread_can_start(monkeypatch):
