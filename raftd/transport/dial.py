@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import os
 import random
-import re
 import socket
 import ssl
 import struct
@@ -16,6 +15,7 @@ from typing import Final, cast
 from raftd.transport import checksums
 from raftd.transport.checksums import SealedDecoder, seal_frame
 from raftd.transport.flow import Flow
+from raftd.transport.names import resolve
 from raftd.transport.tls import PLAINTEXT, Admission, Security, SecurityError, why_not
 from raftwire.errors import Code, FrameError, HelloRefused, RemoteError
 from raftwire.expiry import RENEWAL
@@ -57,7 +57,7 @@ class Timeouts:
     long again; it is faster to close the link and dial again.
     """
 
-    connect: float = 3.0  # For the TCP connection and the TLS handshake.
+    connect: float = 3.0  # For a host name, and for TCP and the TLS handshake at each address.
     hello: float = HELLO_TIMEOUT_MS / 1000  # For the reply to the hello.
     # For sent data to be acknowledged, or a zero window to open; not while receipts arrive.
     unanswered: float = 10.0
@@ -347,9 +347,36 @@ async def _connect(
     to: int,
     timeouts: Timeouts,
 ) -> Dialer:
+    """Open a connection at the first IP address of a host that accepts one."""
+    host, port = split_address(address)
+    try:
+        async with asyncio.timeout(timeouts.connect):
+            found = await resolve(host)
+    except TimeoutError:
+        raise TimeoutError(f"host name not resolved within {timeouts.connect:g} s") from None
+    errors: dict[str, OSError] = {}
+    # One at a time: they may all lead to one node, where a second hello replaces the first.
+    for ip in found:
+        try:
+            return await _connect_ip(ip, port, make, context, to, timeouts)
+        except (DiagnosedError, HandshakeClosedError):
+            raise
+        except OSError as error:
+            errors[error_in_words(error)] = error
+    # Sorted, because resolvers rotate the addresses, and each new reason is logged.
+    raise errors.popitem()[1] if len(errors) == 1 else OSError(", ".join(sorted(errors)))
+
+
+async def _connect_ip(
+    host: str,
+    port: int,
+    make: Callable[[], Dialer],
+    context: ssl.SSLContext | None,
+    to: int,
+    timeouts: Timeouts,
+) -> Dialer:
     """Open a connection, with a TLS handshake if there is a ``context``."""
     loop = asyncio.get_running_loop()
-    host, port = split_address(address)
     # Certificates identify nodes by id, so there is no host name to check.
     name = None if context is None else ""
     try:
@@ -368,11 +395,8 @@ async def _connect(
     except TimeoutError:
         raise TimeoutError(f"no connection within {timeouts.connect:g} s") from None
     except OSError as error:
-        # asyncio says only "Connect call failed". For a host with several addresses, it keeps the
-        # error numbers only in its text.
-        numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\]", str(error)))
-        if numbers and not isinstance(error, socket.gaierror):
-            error.strerror = ", ".join(os.strerror(int(number)) for number in numbers)
+        if error.errno and not isinstance(error, socket.gaierror):
+            error.strerror = os.strerror(error.errno)  # asyncio says only "Connect call failed".
         raise
     return dialer
 

@@ -11,6 +11,7 @@ leaves out a repetition while the first copy is in flight.
 import asyncio
 import contextlib
 import random
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -201,7 +202,8 @@ class Link:
         )  # When the peer last sent a frame, and the checks since.
         self._wake = asyncio.Event()
         self._task = self._loop.create_task(self._run(), name=f"link-{peer_id}")
-        self._logged_reason = ""
+        # Two, because the timeout of a slow lookup alternates with its outcome.
+        self._logged_reasons: deque[str] = deque(maxlen=2)
         self._sent = SentFrames()  # Of the open connection.
 
     @property
@@ -410,7 +412,8 @@ class Link:
         state = self.state
         state.reachable, state.error, state.advice = True, "", ""
         state.since, state.handshake_closed = self._loop.time(), False
-        self._logged_reason, self._silent_checks, self.held = "", 0, False
+        self._silent_checks, self.held = 0, False
+        self._logged_reasons.clear()
         self._outbound.log.info("peer connected", peer=self.peer_id, addr=self.dialed)
         self._outbound.owner.link_up(self.peer_id)
 
@@ -449,9 +452,9 @@ class Link:
 
     def _log_fields(self, reason: str, hint: str) -> dict[str, object]:
         """Return the fields to log for a failure; empty if its reason has already been logged."""
-        if reason == self._logged_reason:
+        if reason in self._logged_reasons:
             return {}
-        self._logged_reason = reason
+        self._logged_reasons.append(reason)
         about = {"peer": self.peer_id, "addr": ", ".join(self.addresses), "reason": reason}
         return about | ({"advice": hint} if hint else {})
 

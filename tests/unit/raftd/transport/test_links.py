@@ -14,7 +14,7 @@ import pytest
 from raft.eraftpb import ConfState
 from raftd.membership.addresses import AddressBook
 from raftd.membership.diagnosis import Diagnosis
-from raftd.transport.dial import ONCE, Dialer, Timeouts, dial, error_in_words
+from raftd.transport.dial import ONCE, Dialer, Timeouts, dial
 from raftd.transport.links import Link, Outbound
 from raftwire.frame import encode_frame
 from raftwire.peer import Expectations, Hello, HelloReply
@@ -141,16 +141,14 @@ def test_the_silence_of_a_peer_is_reported_from_its_beginning() -> None:
     assert asyncio.run(reasons()) == [f"connected, but silent for {n} s" for n in (3, 4, 5)]
 
 
-@pytest.mark.parametrize("addresses", [1, 2])
-def test_a_failure_to_connect_names_its_cause_on_the_standard_loop(
-    monkeypatch: pytest.MonkeyPatch, addresses: int
-) -> None:
-    with socket.socket() as one, socket.socket() as other:
-        found = []
-        for unused in (one, other)[:addresses]:
-            unused.bind(("127.0.0.1", 0))
-            found.append((unused.family, unused.type, 0, "", unused.getsockname()))
-        monkeypatch.setattr(socket, "getaddrinfo", lambda *_: found)
-        with pytest.raises(OSError, match="Errno") as raised:
-            asyncio.run(dial("peer.test:1", MINE, Hello.RAFT))
-    assert error_in_words(raised.value) == "connection refused"
+def test_alternating_reasons_are_logged_once_in_each_outage() -> None:
+    async def warnings() -> int:
+        link = Link(outbound := MagicMock(), 1, ())
+        link.close()  # It does not dial.
+        for _ in range(2):
+            for reason in ["not resolved", "refused"] * 3:
+                link._not_connected(reason)
+            link._reached()
+        return outbound.log.warning.call_count
+
+    assert asyncio.run(warnings()) == 4
