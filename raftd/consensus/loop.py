@@ -524,7 +524,7 @@ class RaftLoop(NodeContext):
         ready = self.raw.ready()
         if self.raft.membership_log:
             self.lost_entries.note_growth()
-            ready.messages = [*filter(self.lost_entries.may_send, ready.messages)]
+            ready.messages = self.lost_entries.withhold_appends(ready.messages)
             self._driver.hold_back_change(ready)
         applied = self._driver.carry_out(ready)
         if ready.soft_state is not None:

@@ -20,7 +20,7 @@ with old copies of their data count the terms again, so entries of equal terms a
 """
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
@@ -145,8 +145,9 @@ class LostEntries:
         if voters == own:
             return
         ends = self._context.unapplied("FINALIZE")
-        index = max(raft.prs.config_index, raft.raft_log.first_index() - 1, *ends, *added)
-        growth = Growth(*self._place(index), sorted(voters))
+        committed = max(raft.prs.config_index, raft.raft_log.first_index() - 1, *added)
+        last = self._place(max([committed, *ends]))
+        growth = Growth(*last, sorted(voters), *self._place(committed))
         # A node that catches up passes earlier growths again.
         if self._growth is None or growth[:2] > self._growth[:2]:
             self._growth = growth
@@ -171,14 +172,17 @@ class LostEntries:
         place = _Place(self._growth.term, self._growth.entry)
         return place if self._place(self._raft.raft_log.last_index()) < place else None
 
-    def _uncommitted_growth(self) -> _Place | None:
-        """Return the recorded entry if this incomplete log has lost it, or lacks its commit."""
+    def _named_growth(self) -> _Place | None:
+        """Return the committed entry of the record if this incomplete log has it, or has lost it.
+
+        A new voter may lack its commit even after this node has learned that again.
+        """
         log, growth = self._raft.raft_log, self._growth
         if self._enough is None or growth is None:
             return None
-        if growth.entry > log.committed and log.match_term(growth.entry, growth.term):
-            return _Place(growth.term, growth.entry)
-        return self._lost_growth()
+        place = _Place(growth.committed_term, growth.committed_entry)
+        is_lost = self._place(log.last_index()) < place
+        return place if is_lost or log.match_term(place.number, place.term) else None
 
     def _lost_voters(self) -> list[int]:
         """Return the voters of a recorded entry that this incomplete log does not reach."""
@@ -187,19 +191,17 @@ class LostEntries:
     def _commit_growth(self, peer_id: int, growth: _Place) -> None:
         """Commit an entry whose commit the only voter has lost: no leader can tell of it."""
         raft = self._raft
-        # Only a Finalize is recorded before it is committed.
-        is_applied = growth.number not in self._context.unapplied("FINALIZE")
         is_trusted = peer_id in raft.prs.progress and not raft.is_leader()
-        if is_applied and is_trusted and raft.raft_log.maybe_commit(growth.number, growth.term):
+        if is_trusted and raft.raft_log.maybe_commit(growth.number, growth.term):
             self._context.schedule()
 
     def _reported_end(self, peer_id: int, report: LogReport) -> _Place:
         """Return the end of a peer's log that a candidate must reach."""
-        end, growth = _Place(report.term, report.index), self._uncommitted_growth()
+        end, growth = _Place(report.term, report.index), self._named_growth()
         last = _Place(report.last_term, report.last_index)
         if not (self._growth and growth and end < growth <= last):
             return end
-        if last.term > growth.term and self._lost_growth():
+        if last.term > growth.term and self._place(self._raft.raft_log.last_index()) < growth:
             return end  # That term may have replaced the entry.
         # A voter can be elected once it has heard of the commit.
         return last if peer_id in self._growth.voters else growth
@@ -282,7 +284,7 @@ class LostEntries:
         rollback = self._place(ends[-1]) if ends else _Place(0, 0)
         if ends and len(self._raft.prs.configuration.voters) == 1:
             end = max(end, self._acknowledged_before(rollback))
-        growth = self._uncommitted_growth() or _Place(0, 0)
+        growth = self._named_growth() or _Place(0, 0)
         config = self._raft.prs.to_conf_state()
         finalize_term, finalize_index = self._cluster.sync.own_finalize()
         return LogReport(
@@ -307,11 +309,23 @@ class LostEntries:
 
         The leader counts a new voter's acknowledgements however far that node lags in applying.
         """
-        if self._raft.promotable() and not self._cluster.outside:
+        if self._context.id in self._applied_voters() and not self._cluster.outside:
             return True
-        rollback = max(self._context.unapplied("ROLLBACK"), default=0)
-        added = self._committed_additions().items()
-        return any(index > rollback and self._context.id in voters for index, voters in added)
+        return any(
+            self._context.id in voters and self._kind_after(index) != "ROLLBACK"
+            for index, voters in self._committed_additions().items()
+        )
+
+    def _applied_voters(self) -> Set[int]:
+        """Return the voters that decide in the applied configuration."""
+        prs = self._raft.prs
+        # The core also takes the Rollback of a later change for the end of the applied one.
+        is_final = self._kind_after(prs.config_index) == "FINALIZE"
+        return prs.voter_ids() if is_final else prs.deciding_voters()
+
+    def _kind_after(self, index: int) -> str:
+        """Return the kind of the next unapplied membership entry; "" if there is none."""
+        return next((one.kind.name for one in self._raft.membership_log if one.index > index), "")
 
     def _acknowledged_before(self, entry: _Place) -> _Place:
         """Return the last entry that can have been acknowledged when ``entry`` was appended.
@@ -357,12 +371,23 @@ class LostEntries:
             named = []
         # In a rollback only the old voters decide: each quorum so far has had a majority of them.
         # An entry that ends a joint change names no node, which reads as 0.
-        return set(self._raft.prs.deciding_voters()).union(*named, self._lost_voters()) - {0}
+        return set(self._applied_voters()).union(*named, self._lost_voters()) - {0}
 
     def _place(self, index: int) -> _Place:
         return _Place(self._raft.raft_log.term(index), index)
 
     # --- messages -----------------------------------------------------------------------------
+
+    def withhold_appends(self, messages: Iterable[Message]) -> list[Message]:
+        """Return the messages that may leave, and let the core await no answer to the others."""
+        allowed = []
+        for message in messages:
+            if self.may_send(message):
+                allowed.append(message)
+            elif progress := self._raft.prs.get(message.to):
+                progress.ins.reset()  # A heartbeat would free only one message of a full window.
+                progress.resume()
+        return allowed
 
     def may_send(self, message: Message) -> bool:
         """Return False for entries that follow a learner's promotion, but come without its commit.

@@ -18,6 +18,9 @@ class Growth(NamedTuple):
     term: int
     entry: int
     voters: list[int]
+    # The same entry; but for a Finalize, which is recorded before its commit, the Begin.
+    committed_term: int = 0
+    committed_entry: int = 0
 
 
 def load_growth(kv: KeyValueStore) -> Growth | None:
@@ -27,7 +30,9 @@ def load_growth(kv: KeyValueStore) -> Growth | None:
         return None
     try:
         found = json.loads(data)
-        return Growth(int(found["term"]), int(found["entry"]), [*map(int, found["voters"])])
+        voters = [*map(int, found["voters"])]
+        committed = int(found.get("committed_term", 0)), int(found.get("committed_entry", 0))
+        return Growth(int(found["term"]), int(found["entry"]), voters, *committed)
     except UNREADABLE as error:
         raise CorruptionError(
             f"{SIDE_GROWTH}.json cannot be read ({error})",

@@ -190,15 +190,57 @@ plant(
     "combined-lost-commit-of-growth",
     "the former only voter keeps a growth without its commit, and overlooks the writes after it",
     "test",
-    (f"{_LOST}._uncommitted_growth", "growth.entry > log.committed", "False"),
+    (f"{_LOST}._named_growth", "or log.", "or False and log."),
     needs=_test("a_write_survives_the_lost_commit_of_the_growth_before_it", "combined"),
 )
 plant(
     "combined-new-voter-reports-as-learner",
     "a voter that has not applied its addition does not report all that it has acknowledged",
     "test",
-    (f"{_LOST}._is_electable", "index > rollback", "False"),
+    (f"{_LOST}._is_electable", "self._context.id in voters", "False"),
     needs=_test("a_write_survives_on_a_voter_that_has_not_applied_its_addition", "combined"),
+)
+plant(
+    "combined-growth-named-too-briefly",
+    "the former only voter learns the commit from one new voter, and overlooks the other's writes",
+    "test",
+    (f"{_LOST}._named_growth", "or log.", "or place.number > log.committed and log."),
+    needs=_test("a_write_survives_on_one_of_two_new_voters", "growth"),
+)
+plant(
+    "combined-finalize-hides-growth",
+    "the former only voter names its Finalize to voters that lack the commit of the Begin",
+    "test",
+    (f"{_LOST}.note_growth", "*self._place(committed)", "*last"),
+    needs=_test("a_write_survives_a_finalize_that_no_new_voter_has", "growth"),
+)
+plant(
+    "combined-entries-overtake-promotion",
+    "a learner acknowledges entries after its promotion before it knows that it votes",
+    "test",
+    (f"{_LOST}.may_send", "message.commit < change.index < last", "False"),
+    needs=_test("a_new_voter_acknowledges_no_write_before_it_knows_that_it_votes", "combined"),
+)
+plant(
+    "combined-rollback-hides-addition",
+    "a lagging new voter takes the Rollback of a later change for that of its addition",
+    "test",
+    (f"{_LOST}._kind_after", "self._raft.membership_log", "self._raft.membership_log[::-1]"),
+    needs=_test("a_write_survives_the_abort_of_a_later_change", "growth"),
+)
+plant(
+    "combined-withheld-appends-fill-window",
+    "appends that were never sent to a new voter count as in flight",
+    "test",
+    (f"{_LOST}.withhold_appends", "progress.ins.reset()", "pass"),
+    needs=_test("withheld_entries_follow_the_commit_without_a_heartbeat", "growth"),
+)
+plant(
+    "combined-withheld-probe-pauses",
+    "the leader waits for the answer to a probe that it has never sent",
+    "test",
+    (f"{_LOST}.withhold_appends", "progress.resume()", "pass"),
+    needs=_test("withheld_entries_follow_the_commit_without_a_heartbeat", "growth"),
 )
 plant(
     "combined-lost-overwrite",
@@ -211,7 +253,7 @@ plant(
     "combined-abort-waits-for-new-voters",
     "incomplete old voters refuse a campaign for the rollback while the new ones are down",
     "abort_refused",
-    (f"{_LOST}._voters", "prs.deciding_voters()", "prs.voter_ids()"),
+    (f"{_LOST}._applied_voters", "prs.deciding_voters()", "prs.voter_ids()"),
     needs=_with("operator"),
 )
 plant(

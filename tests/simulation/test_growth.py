@@ -1,0 +1,69 @@
+"""Lost sectors while voters are added: a sample of `combined.growth`, and its hardest schedules."""
+
+import random
+
+import pytest
+
+from raft.eraftpb import MsgAppendResponse, MsgHeartbeatResponse
+from tests.simulation import test_combined
+from tests.simulation.combined.growth import CHANGES, SIZES, Schedule, cases, check, schedules
+from tests.simulation.test_combined import START, append_growth
+
+cluster = test_combined.cluster
+
+
+@pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.parametrize("voters", SIZES)
+@pytest.mark.sample(3)
+def test_a_sample_of_power_cuts_loses_no_write(voters, change):
+    rng = random.Random(START)
+    without_lag, *others = schedules(voters, change)
+    found = [*cases([rng.choice(others)])] or [*cases([without_lag])]
+    for case in rng.sample(found, 4):
+        print(case)
+        check(case)
+
+
+def check_leader(schedule, restart):
+    """Let the leader lose its last committed entry, at each of the last steps of a schedule."""
+    found = cases([schedule], only_commits=True)
+    chosen = [case for case in found if case.losers == (1,) and case.restart == restart]
+    assert sum(map(check, [*{case.step: case for case in chosen}.values()][:6]))
+
+
+def test_a_write_survives_on_one_of_two_new_voters():
+    check_leader(Schedule(1, "grow", others_hear=3, new_hears=1), "absent")
+
+
+def test_a_write_survives_a_finalize_that_no_new_voter_has():
+    check_leader(Schedule(1, "force_two", others_hear=3, new_hears=3), "torn")
+
+
+@pytest.mark.parametrize(
+    "schedule",
+    [
+        Schedule(2, "add_then_abort", others_hear=6, new_applies=0),
+        Schedule(2, "promote_then_abort", others_hear=11, new_applies=0),
+        Schedule(2, "promote_then_abort", others_hear=11, new_applies=1),
+    ],
+)
+@pytest.mark.sample(1)
+def test_a_write_survives_the_abort_of_a_later_change(schedule):
+    check_leader(schedule, "slow")
+
+
+@pytest.mark.parametrize("probes", [False, True])
+def test_withheld_entries_follow_the_commit_without_a_heartbeat(cluster, probes):
+    run = cluster(2, delay_ms=10.0, flush_ms=(5.0, 5.0), max_inflight_msgs=2)
+    leader, new = run.world.nodes[1].raft, run.world.nodes[3].raft
+    append_growth(run, "SIMPLE", 3)
+    step, lost = leader.step, {(2, MsgAppendResponse), (3, MsgHeartbeatResponse)}
+    leader.step = lambda sent: None if (sent.from_, sent.msg_type) in lost else step(sent)
+    run.wait(50.0)
+    if probes:
+        run.world.operate(1, "unreachable", 3)
+    for _ in range(4):
+        assert not run.serves(20.0)
+    lost.remove((2, MsgAppendResponse))
+    last = leader.raft_log.last_index()
+    assert run.wait(1000.0, lambda: new.raft_log.committed >= last)
