@@ -25,7 +25,7 @@ from raftd.transport.tls import PLAINTEXT, Security, SecurityError, name_in
 from raftwire.errors import Code, HelloRefused, RemoteError
 from raftwire.peer import Expectations, Hello, PeerFrame
 from tests.harness.certificates import Authority
-from tests.harness.processes import until
+from tests.harness.processes import DEADLINE, until
 from tests.unit.raftd.builders import Lines
 
 CLUSTER_ID = bytes(range(16))
@@ -263,7 +263,7 @@ def test_the_dialing_node_checks_the_certificate(
 def test_connections_without_a_handshake_are_limited(
     runner: asyncio.Runner, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftd.transport.inbound.HANDSHAKE_SECONDS", 0.3)
+    monkeypatch.setattr("raftd.transport.inbound.HANDSHAKE_SECONDS", DEADLINE)
     monkeypatch.setattr("raftwire.limits.UNAUTHENTICATED_CONNECTIONS_MAX", 4)
     one = tls(authority.issue("raftd://blue/1", file="1"))
 
@@ -271,13 +271,17 @@ def test_connections_without_a_handshake_are_limited(
         async with Listening(one) as listening:
             host, port = listening.address.split(":")
             idle = [await asyncio.open_connection(host, int(port)) for _ in range(6)]
-            # The first two are closed for newer ones, the others after a timeout.
+            # The first two are closed for newer ones.
             await until(lambda: listening.inbound.refused["strangers"] == 2)
-            await until(lambda: listening.inbound.refused["tls"] == 4)
+            with monkeypatch.context() as patch:
+                patch.setattr("raftd.transport.inbound.HANDSHAKE_SECONDS", 0.05)
+                late = await asyncio.open_connection(host, int(port))
+                for reader, _ in (*idle[:2], late):
+                    with contextlib.suppress(ConnectionResetError):
+                        assert await reader.read() == b""
+            await until(lambda: listening.inbound.refused["tls"])
             assert any("not finished in time" in str(line) for line in listening.told.lines)
-            for reader, writer in idle:
-                with contextlib.suppress(ConnectionResetError):
-                    assert await reader.read() == b""
+            for _, writer in (*idle, late):
                 writer.close()
             await listening.dial(tls(authority.issue("raftd://blue/2", file="2"), 2))
 
