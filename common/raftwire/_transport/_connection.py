@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import sys
 from collections import deque
 from contextlib import suppress
 from os import getpid, register_at_fork
@@ -14,6 +13,7 @@ from weakref import ref
 from raftwire._transport._attempts import Failover, abandoned, not_greeted, not_resolved, not_taken
 from raftwire._transport._channel import Channel
 from raftwire._transport._interrupts import raise_if_interrupt
+from raftwire._transport._lookups import Resolved, look_up, withdraw
 from raftwire._transport._socket import (
     NO_SIGPIPE,
     RECEIVE_BYTES,
@@ -22,10 +22,9 @@ from raftwire._transport._socket import (
     connect,
     connect_limit,
     numeric_addresses,
-    resolve,
     tcp_socket,
 )
-from raftwire._transport._waits import BLOCK_MAX_S, Waits, Wakeup, start_thread
+from raftwire._transport._waits import BLOCK_MAX_S, Waits, Wakeup
 from raftwire.admin import Call, Response
 from raftwire.endpoints import Url
 from raftwire.errors import AdminError
@@ -238,30 +237,18 @@ def _is_wait_over(error: OSError) -> bool:
 
 
 def _look_up(endpoint: str, url: Url, deadline: float, waits: Waits) -> list[Address]:
-    """Resolve a name in a thread, because the resolver takes no timeout."""
-    if sys.is_finalizing():  # No thread would run.
-        return resolve(url)
-    from threading import Thread
+    """Return the addresses of a name, or raise at the deadline."""
+    done, result = Wakeup(), list[Resolved]()
 
-    done = Wakeup()
-    result: list[list[Address] | OSError] = []
-
-    def run() -> None:
-        try:
-            result.append(resolve(url))
-        except OSError as error:
-            result.append(error)
-        finally:
-            done.set()
+    def deliver(answer: Resolved) -> None:
+        result.append(answer)
+        done.set()
 
     try:
-        start_thread(Thread(target=run, name=f"resolve {url.host}", daemon=True))
-    except RuntimeError as error:
-        # Python 3.12 may refuse in an `atexit` handler. Only the text tells that from an interrupt.
-        if "interpreter shutdown" not in str(error):
-            raise
-        return resolve(url)
-    waits.sleep(deadline - monotonic(), done)
+        look_up(url.host, url.port, deliver)
+        waits.sleep(deadline - monotonic(), done)
+    finally:
+        withdraw(deliver)
     if not result:
         raise not_resolved(endpoint)
     if isinstance(result[0], OSError):

@@ -14,15 +14,16 @@ from typing import Any, Final, Literal, cast
 
 from raftwire._transport._attempts import Failover, not_greeted, not_resolved, not_taken
 from raftwire._transport._channel import Channel
+from raftwire._transport._lookups import Resolved, look_up, withdraw
 from raftwire._transport._selector import SelectorTransport, unclaimed
 from raftwire._transport._socket import (
     RECEIVE_BYTES,
+    Address,
     cannot_connect,
     connect,
     connect_limit,
     is_hung_up,
     numeric_addresses,
-    resolve,
     tcp_socket,
 )
 from raftwire._transport._waits import Waits
@@ -82,6 +83,26 @@ async def wait_on(future: asyncio.Future[Any], seconds: float, waits: Waits) -> 
     finally:
         timer.cancel()
         waits.wakers.discard(wake)
+
+
+async def addresses_of(host: str, port: int) -> list[Address]:
+    """Return the addresses of a name; OSError if it has none."""
+    loop = asyncio.get_running_loop()
+    answered: asyncio.Future[Resolved] = loop.create_future()
+
+    def deliver(answer: Resolved) -> None:
+        # Not `call_in`: a greenlet sees the loop as running, and would not wake it.
+        with suppress(RuntimeError):  # The loop has closed.
+            loop.call_soon_threadsafe(settle, answered, answer)
+
+    try:
+        look_up(host, port, deliver, yields=isinstance(loop, asyncio.SelectorEventLoop))
+        answer = await answered
+    finally:
+        withdraw(deliver)
+    if isinstance(answer, OSError):
+        raise answer
+    return answer
 
 
 class AsyncConnection(asyncio.Protocol):
@@ -149,7 +170,7 @@ class AsyncConnection(asyncio.Protocol):
 
     async def _dial_tcp(self, url: Url, unproven: bool) -> socket.socket:
         self._timed_out = not_resolved
-        addresses = numeric_addresses(url) or await self.loop.run_in_executor(None, resolve, url)
+        addresses = numeric_addresses(url) or await addresses_of(url.host, url.port)
         self._timed_out = not_greeted
         failure = OSError("the name has no address")
         for index, (family, address) in enumerate(addresses):

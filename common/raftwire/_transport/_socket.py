@@ -34,16 +34,12 @@ _HUNG_UP: Final[int] = getattr(select, "POLLRDHUP", 0) | getattr(select, "POLLHU
 Address = tuple[socket.AddressFamily, Any]
 
 
-def resolve(url: Url, flags: int = 0) -> list[Address]:
-    """Return the addresses of a host; this may block."""
-    found = socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM, flags=flags)
-    return [(family, address) for family, _, _, _, address in found]
-
-
 def numeric_addresses(url: Url) -> list[Address]:
     """Return the address of a host that is given as a number; none for a name."""
     if ":" in url.host or url.host.replace(".", "").isdigit():
-        return resolve(url, socket.AI_NUMERICHOST)
+        flags = socket.AI_NUMERICHOST
+        found = socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM, flags=flags)
+        return [(family, address) for family, _, _, _, address in found]
     return []
 
 

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftwire import AdminError, AsyncClient, Client, Code, Outcome, admin
+from raftwire._transport import _lookups
 from tests.harness.fake_node import FakeNode
 from tests.harness.processes import DEADLINE, wait_for
 
@@ -124,6 +125,29 @@ def test_a_resolver_that_hangs_does_not_outlast_the_timeout(kind, monkeypatch):
         client.status() if kind is Client else asyncio.run(ask(client))
     over.set()
     assert raised.value.details["errno"] == "ETIMEDOUT"  # So it is retried while there is time.
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_calls_share_the_lookups_of_a_name_and_leave_them_behind(kind, monkeypatch):
+    over, begun, ended = threading.Event(), [], []
+
+    def hang(host, *_, **__):
+        begun.append(host)
+        ended.append(over.wait(DEADLINE))
+        raise socket.gaierror(socket.EAI_NONAME, "no such name")
+
+    monkeypatch.setattr(socket, "getaddrinfo", hang)
+    monkeypatch.setattr(_lookups, "_REPEAT_S", 0)
+    for _ in range(4):
+        client = kind("http://gone.test:1", timeout=0.01)
+        with pytest.raises(AdminError, match="the resolver did not answer"):
+            client.status() if kind is Client else asyncio.run(client.status())
+    assert len(begun) <= 3
+    assert not ended
+    monkeypatch.setattr(_lookups, "_STUCK_S", 0)
+    _lookups.look_up("gone.test", 1, lambda _: None)
+    wait_for("a lookup in place of those that are stuck", lambda: len(begun) > 3)
+    over.set()
 
 
 def test_a_name_is_resolved_where_no_thread_can_start(monkeypatch):
