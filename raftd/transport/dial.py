@@ -349,14 +349,9 @@ async def _connect(
 ) -> Dialer:
     """Open a connection at the first IP address of a host that accepts one."""
     host, port = split_address(address)
-    try:
-        async with asyncio.timeout(timeouts.connect):
-            found = await resolve(host)
-    except TimeoutError:
-        raise TimeoutError(f"host name not resolved within {timeouts.connect:g} s") from None
     errors: dict[str, OSError] = {}
     # One at a time: they may all lead to one node, where a second hello replaces the first.
-    for ip in found:
+    for ip in await resolve(host, timeouts.connect):
         try:
             return await _connect_ip(ip, port, make, context, to, timeouts)
         except (DiagnosedError, HandshakeClosedError):

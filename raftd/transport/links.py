@@ -11,7 +11,6 @@ leaves out a repetition while the first copy is in flight.
 import asyncio
 import contextlib
 import random
-from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -202,8 +201,7 @@ class Link:
         )  # When the peer last sent a frame, and the checks since.
         self._wake = asyncio.Event()
         self._task = self._loop.create_task(self._run(), name=f"link-{peer_id}")
-        # Two, because the timeout of a slow lookup alternates with its outcome.
-        self._logged_reasons: deque[str] = deque(maxlen=2)
+        self._logged_reason = ""
         self._sent = SentFrames()  # Of the open connection.
 
     @property
@@ -412,8 +410,7 @@ class Link:
         state = self.state
         state.reachable, state.error, state.advice = True, "", ""
         state.since, state.handshake_closed = self._loop.time(), False
-        self._silent_checks, self.held = 0, False
-        self._logged_reasons.clear()
+        self._logged_reason, self._silent_checks, self.held = "", 0, False
         self._outbound.log.info("peer connected", peer=self.peer_id, addr=self.dialed)
         self._outbound.owner.link_up(self.peer_id)
 
@@ -452,9 +449,9 @@ class Link:
 
     def _log_fields(self, reason: str, hint: str) -> dict[str, object]:
         """Return the fields to log for a failure; empty if its reason has already been logged."""
-        if reason in self._logged_reasons:
+        if reason == self._logged_reason:
             return {}
-        self._logged_reasons.append(reason)
+        self._logged_reason = reason
         about = {"peer": self.peer_id, "addr": ", ".join(self.addresses), "reason": reason}
         return about | ({"advice": hint} if hint else {})
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftd import open_files
+from raftwire._transport._link import addresses_of
 from raftwire.values import split_address
 
 _BACKLOG: Final = 1024
@@ -87,14 +88,13 @@ async def _next_connection(listener: socket.socket) -> tuple[socket.socket, Any]
 
 async def _listeners(host: str, port: int) -> list[socket.socket]:
     """Return listening sockets, one for each address of ``host``; ``::`` includes IPv4."""
+    targets: dict[tuple[socket.AddressFamily, Any], None]
     numeric = socket.AI_PASSIVE | socket.AI_NUMERICHOST
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=numeric)
-    except socket.gaierror:  # A name: the event loop resolves it in a thread.
-        found = await asyncio.get_running_loop().getaddrinfo(
-            host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-        )
-    targets = dict.fromkeys((family, address) for family, _, _, _, address in found)
+        targets = dict.fromkeys((family, address) for family, _, _, _, address in found)
+    except socket.gaierror:  # A name.
+        targets = dict.fromkeys(await addresses_of(host, port))
     if any(address[0] == "::" for _, address in targets):
         # A socket of its own: one for both families would report its peers as ::ffff:10.0.0.1.
         targets[socket.AF_INET, ("0.0.0.0", port)] = None  # noqa: S104

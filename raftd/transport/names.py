@@ -1,73 +1,64 @@
 """Resolves the host names of peers, also if the resolver is slow or hangs.
 
-A lookup cannot be cancelled, and can take longer than an attempt to connect: 5 s if the first name
-server is down. So the next attempt takes it over. It has a thread of its own, because uvloop runs
-only two lookups at a time, and names without an answer would hold up the others.
+A lookup can take longer than an attempt to connect: 5 s if the first name server is down. So an
+attempt that gets no answer in time uses the last one.
 """
 
 import asyncio
 import contextlib
 import ipaddress
-import socket
-import threading
+from copy import copy
 from typing import Final
 from weakref import WeakValueDictionary
 
-_UNCLAIMED_SECONDS: Final = 30.0
-"""How long a late answer is kept for the next attempt."""
+from raftwire._transport._lookups import Resolved, look_up
 
-# Only its thread and its loop keep a lookup alive, so a closed loop leaves nothing here.
-_lookups: WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], "_Lookup"] = (
-    WeakValueDictionary()
-)
+_KEPT_SECONDS: Final = 30.0
+"""How long an answer stands in for later ones."""
+
+# Only its lookup and its loop keep a name alive, so a closed loop leaves nothing here.
+_names: WeakValueDictionary[tuple[int, str], "_Name"] = WeakValueDictionary()
 
 
-async def resolve(host: str) -> list[str]:
-    """Return the IP addresses of a host in the resolver's order; OSError if it has none."""
+async def resolve(host: str, seconds: float) -> list[str]:
+    """Return the addresses to dial for a host, in the resolver's order; OSError if it has none."""
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(host)
         return [host]
-    key = asyncio.get_running_loop(), host
-    lookup = _lookups[key] = _lookups.get(key) or _Lookup(*key)
-    await lookup.ended.wait()
-    lookup.forget()  # The host may move before the next attempt.
-    if isinstance(lookup.answer, Exception):
-        raise lookup.answer
-    return lookup.answer
+    loop = asyncio.get_running_loop()
+    name = _names.setdefault((id(loop), host), _Name(loop))
+    look_up(host, 0, name.deliver, yields=isinstance(loop, asyncio.SelectorEventLoop))
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await name.answered.wait()
+    if name.answer is None:
+        raise TimeoutError(f"host name not resolved within {seconds:g} s")
+    if isinstance(name.answer, OSError):
+        raise copy(name.answer)
+    # uvloop keeps the zone of a link-local address only if it resolves the name itself.
+    return [*dict.fromkeys(host if any(one[3:]) else one[0] for _, one in name.answer)]
 
 
-class _Lookup:
-    """One call of the resolver."""
+class _Name:
+    """The resolver's last answer for a host."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, host: str) -> None:
-        self._loop, self._host = loop, host
-        self.answer: list[str] | Exception = []
-        self.ended = asyncio.Event()
-        try:
-            threading.Thread(target=self._run, name="raftd lookup", daemon=True).start()
-        except RuntimeError:  # Python 3.12 may refuse once the main thread has ended.
-            self._run()
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._expiry: asyncio.TimerHandle | None = None
+        self.answer: Resolved | None = None
+        self.answered = asyncio.Event()  # Set by the next answer.
 
-    def _run(self) -> None:
-        try:
-            found = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
-            # Unlike the address's first field, this includes the zone of a link-local address.
-            numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
-            hosts = (socket.getnameinfo(one[4], numeric)[0] for one in found)
-            self.answer = [*dict.fromkeys(hosts)]
-        except Exception as error:
-            self.answer = error
+    def deliver(self, answer: Resolved) -> None:
+        """Take an answer from any thread."""
         with contextlib.suppress(RuntimeError):  # The loop has closed.
-            self._loop.call_soon_threadsafe(self._end)
+            self._loop.call_soon_threadsafe(self._keep, answer)
 
-    def _end(self) -> None:
-        self.ended.set()
-        if isinstance(self.answer, Exception):
-            self.forget()
-        else:
-            self._loop.call_later(_UNCLAIMED_SECONDS, self.forget)
+    def _keep(self, answer: Resolved) -> None:
+        self.answered.set()
+        self.answer, self.answered = answer, asyncio.Event()
+        if self._expiry is not None:
+            self._expiry.cancel()
+        self._expiry = self._loop.call_later(_KEPT_SECONDS, self._expire)
 
-    def forget(self) -> None:
-        """Have the next attempt ask the resolver again."""
-        if _lookups.get(key := (self._loop, self._host)) is self:
-            del _lookups[key]
+    def _expire(self) -> None:
+        self.answer = self._expiry = None

@@ -139,16 +139,3 @@ def test_the_silence_of_a_peer_is_reported_from_its_beginning() -> None:
         return found
 
     assert asyncio.run(reasons()) == [f"connected, but silent for {n} s" for n in (3, 4, 5)]
-
-
-def test_alternating_reasons_are_logged_once_in_each_outage() -> None:
-    async def warnings() -> int:
-        link = Link(outbound := MagicMock(), 1, ())
-        link.close()  # It does not dial.
-        for _ in range(2):
-            for reason in ["not resolved", "refused"] * 3:
-                link._not_connected(reason)
-            link._reached()
-        return outbound.log.warning.call_count
-
-    assert asyncio.run(warnings()) == 4

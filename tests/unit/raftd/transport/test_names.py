@@ -1,19 +1,26 @@
 """Peers with host names: several addresses, and resolvers that are slow."""
 
+import _thread
 import asyncio
 import contextlib
 import socket
+import subprocess
+import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from raftd.transport import names
 from raftd.transport.dial import Timeouts, dial, error_in_words
+from raftd.transport.listen import listen
 from raftwire.peer import Hello
-from tests.harness.processes import DEADLINE, until
+from tests.harness.processes import DEADLINE, environment
 from tests.unit.raftd.transport.test_links import MINE
 
 SHORT = Timeouts(connect=0.05, hello=0.01)
 CONNECTED = "connected, but no answer to the hello"
+UNRESOLVED = "host name not resolved within 0.05 s"
 LISTENS, REFUSES, REFUSES_TOO, SILENT = (f"127.0.0.{k}" for k in range(1, 5))
 
 
@@ -24,9 +31,11 @@ class Hosts:
         self.port, self.addresses, self.asked = port, [LISTENS], []
         self.released = threading.Event()
 
-    def getaddrinfo(self, host, port, *_, **__):
-        self.asked.append(threading.current_thread())
-        if host.startswith("slow"):
+    def getaddrinfo(self, host, port, *_, flags=0, **__):
+        if flags & socket.AI_NUMERICHOST:
+            raise socket.gaierror(socket.EAI_NONAME, "Not a number")
+        self.asked.append(host)
+        if host.startswith("slow") or self.asked == ["lost.test"]:
             self.released.wait(2 * DEADLINE)
         if not self.addresses:
             raise socket.gaierror(socket.EAI_NONAME, "Unknown name")
@@ -77,18 +86,70 @@ def test_every_address_is_tried_and_each_cause_named(hosts, addresses, words):
     asyncio.run(hosts.ends_with(words))
 
 
-def test_a_late_answer_serves_the_next_attempt_only(hosts):
+@pytest.mark.parametrize(("addresses", "words"), [([LISTENS], CONNECTED), ([], "unknown name")])
+def test_an_answer_serves_all_attempts_that_get_no_newer_one(hosts, monkeypatch, addresses, words):
     async def attempts():
-        for _ in range(2):
-            assert await hosts.attempt("slow.test") == "host name not resolved within 0.05 s"
+        assert await hosts.attempt("slow.test") == UNRESOLVED
         hosts.released.set()
-        await until(lambda: hosts.asked and not hosts.asked[0].is_alive())
-        await hosts.attempt("slow.test")
-        assert len(hosts.asked) == 1
+        await hosts.ends_with(words, "slow.test")
+        hosts.released.clear()
+        for _ in range(2):
+            assert await hosts.attempt("slow.test") != UNRESOLVED
+        monkeypatch.setattr(names, "_KEPT_SECONDS", 0.05)
         hosts.addresses = [REFUSES]
-        assert await hosts.attempt("slow.test") != CONNECTED
+        hosts.released.set()
+        await hosts.ends_with("connection refused", "slow.test")
+        hosts.released.clear()
+        await hosts.ends_with(UNRESOLVED, "slow.test")
 
+    hosts.addresses = addresses
     asyncio.run(attempts())
+
+
+def test_a_lost_query_is_repeated(hosts):
+    asyncio.run(hosts.ends_with(CONNECTED, "lost.test"))
+
+
+def test_a_link_local_address_is_left_to_the_loop(monkeypatch):
+    found = [(socket.AF_INET6, 1, 0, "", (k, 0, 0, n)) for n, k in enumerate(["::1", "fe80::1"])]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
+    assert asyncio.run(names.resolve("peer.test", DEADLINE)) == ["::1", "peer.test"]
+
+
+def test_the_own_name_needs_no_thread_of_the_program(hosts):
+    async def listeners():
+        with ThreadPoolExecutor() as closed:
+            asyncio.get_running_loop().set_default_executor(closed)
+        return len(await listen("own.test:0", lambda *_: None))
+
+    assert asyncio.run(listeners()) == 1
+
+
+@pytest.mark.parametrize(
+    ("resolver", "greenlets", "loop"),
+    [("ares", True, "asyncio"), ("thread", True, "uvloop"), ("thread", False, "asyncio")],
+)
+def test_names_resolve_under_gevent_and_leave_nothing_open(resolver, greenlets, loop):
+    program = f"""
+from gevent import monkey
+monkey.patch_all(thread={greenlets})
+import asyncio, os, {loop}
+from raftd.transport.dial import Timeouts, _connect
+
+async def main():
+    server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.2", 0)
+    # Not a valid literal, so it is looked up, and yet no name server is asked.
+    address = f"127.0.0.02:{{server.sockets[0].getsockname()[1]}}"
+    before = len(os.listdir("/dev/fd"))
+    for _ in range(20):
+        await _connect(address, asyncio.Protocol, None, 0, Timeouts(connect={DEADLINE}))
+    assert len(os.listdir("/dev/fd")) < before + 20
+
+with asyncio.Runner(loop_factory={loop}.new_event_loop) as runner:
+    runner.run(main())
+"""
+    variables = {**environment(), "GEVENT_RESOLVER": resolver}
+    subprocess.run([sys.executable, "-c", program], env=variables, check=True, timeout=DEADLINE)
 
 
 def test_names_without_an_answer_hold_up_no_other(hosts):
@@ -100,8 +161,8 @@ def test_names_without_an_answer_hold_up_no_other(hosts):
 
 
 def test_a_name_is_resolved_where_no_thread_can_start(hosts, monkeypatch):
-    def refuse(_):
+    def refuse(*_):
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
-    monkeypatch.setattr(threading.Thread, "start", refuse)
+    monkeypatch.setattr(_thread, "start_new_thread", refuse)
     asyncio.run(hosts.ends_with(CONNECTED))
