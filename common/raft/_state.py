@@ -368,9 +368,13 @@ class State(Generic[StorageT]):
         return bool(log) and log[0].index <= self.raft_log.committed
 
     def in_log_after_begin(self, kind: ChangeKind) -> bool:
-        """Return whether an unapplied entry of `kind` follows the Begin that is applied."""
-        begin = self.prs.begin_index
-        return any(change.kind is kind and change.index > begin for change in self.membership_log)
+        """Return whether an unapplied entry of `kind` follows the Begin that is applied.
+
+        Entries after the first Finalize or Rollback belong to later changes, and do not count.
+        """
+        wanted, begin = (kind, ChangeKind.FINALIZE, ChangeKind.ROLLBACK), self.prs.begin_index
+        kinds = (change.kind for change in self.membership_log if change.index > begin)
+        return next((one for one in kinds if one in wanted), None) is kind
 
     # -- The quorum while joint --------------------------------------------------------------
 

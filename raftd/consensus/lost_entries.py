@@ -20,7 +20,7 @@ with old copies of their data count the terms again, so entries of equal terms a
 """
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Set
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
@@ -309,19 +309,12 @@ class LostEntries:
 
         The leader counts a new voter's acknowledgements however far that node lags in applying.
         """
-        if self._context.id in self._applied_voters() and not self._cluster.outside:
+        if self._context.id in self._raft.prs.deciding_voters() and not self._cluster.outside:
             return True
         return any(
             self._context.id in voters and self._kind_after(index) != "ROLLBACK"
             for index, voters in self._committed_additions().items()
         )
-
-    def _applied_voters(self) -> Set[int]:
-        """Return the voters that decide in the applied configuration."""
-        prs = self._raft.prs
-        # The core also takes the Rollback of a later change for the end of the applied one.
-        is_final = self._kind_after(prs.config_index) == "FINALIZE"
-        return prs.voter_ids() if is_final else prs.deciding_voters()
 
     def _kind_after(self, index: int) -> str:
         """Return the kind of the next unapplied membership entry; "" if there is none."""
@@ -371,7 +364,7 @@ class LostEntries:
             named = []
         # In a rollback only the old voters decide: each quorum so far has had a majority of them.
         # An entry that ends a joint change names no node, which reads as 0.
-        return set(self._applied_voters()).union(*named, self._lost_voters()) - {0}
+        return set(self._raft.prs.deciding_voters()).union(*named, self._lost_voters()) - {0}
 
     def _place(self, index: int) -> _Place:
         return _Place(self._raft.raft_log.term(index), index)

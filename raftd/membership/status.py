@@ -16,7 +16,8 @@ def phase_of(node: RaftLoop, planned: PlannedChange) -> str:
     raft, reported = node.raft, node.cluster.reported_config
     if reported is not None:
         return "joint" if reported.voters_outgoing else "stable"
-    kinds = {change.kind.name for change in raft.membership_log}
+    # Further entries belong to later changes.
+    kinds = [change.kind.name for change in raft.membership_log[:1]]
     if raft.prs.is_in_membership_change():
         if "ROLLBACK" in kinds or raft.campaigns_for_rollback:
             return "aborting"

@@ -5,9 +5,11 @@ import random
 import pytest
 
 from raft.eraftpb import MsgAppendResponse, MsgHeartbeatResponse
+from raftd.membership.status import phase_of
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation import test_combined
 from tests.simulation.combined.growth import CHANGES, SIZES, Schedule, cases, check, schedules
-from tests.simulation.test_combined import START, append_growth
+from tests.simulation.test_combined import START, append_growth, ask_for_growth, done
 
 cluster = test_combined.cluster
 
@@ -67,3 +69,17 @@ def test_withheld_entries_follow_the_commit_without_a_heartbeat(cluster, probes)
     lost.remove((2, MsgAppendResponse))
     last = leader.raft_log.last_index()
     assert run.wait(1000.0, lambda: new.raft_log.committed >= last)
+
+
+def test_a_lagging_voter_does_not_show_its_addition_as_aborted(cluster):
+    run = cluster(2)
+    new = run.world.nodes[3]
+    ask_for_growth(run, "BEGIN", 3)
+    assert run.wait(5000.0, new.raft.is_in_membership_change)
+    applied = new.applied
+    new.raft.raft_log.applied_index_upper_bound = lambda: applied
+    done(run, 1, kind=Change.FINALIZE, unsafe=True)
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2], unsafe=True)
+    done(run, 1, kind=Change.ABORT)
+    assert run.wait(1000.0, lambda: new.engine.unapplied("ROLLBACK"))
+    assert (phase_of(new.engine, new.planned), new.raft.promotable()) == ("leaving", True)

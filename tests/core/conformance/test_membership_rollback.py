@@ -201,3 +201,24 @@ def test_no_finalize_is_proposed_after_a_rollback() -> None:
     leader.tick(10)  # The transfer is aborted.
     kinds = [ConfChange.FromString(e.data).change_type for e in leader.raft.raft_log.entries(3)]
     assert kinds == [BeginMembershipChange, RollbackMembershipChange]
+
+
+@pytest.mark.parametrize("is_final", [True, False])
+def test_the_end_of_a_later_change_does_not_end_the_applied_one(is_final: bool) -> None:
+    changes = [
+        v1(RollbackMembershipChange),
+        v1(BeginMembershipChange, configuration=ConfState(voters=[3]), start_index=3),
+        v1(FinalizeMembershipChange),
+    ]
+    if is_final:
+        changes.reverse()
+    member = a_member(conf_state=JOINT)
+    member.raft.raft_log.applied_index_upper_bound = lambda: 1  # A backlog.
+    entries = [change_entry(one, index, 2) for index, one in enumerate(changes, 2)]
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=entries, commit=3)
+    assert not member.raft.hup()
+    assert not member.raft.hup(rollback=True)
+    assert member.raft.prs.deciding_voters() == ({1, 2, 3, 4, 5} if is_final else {1, 2, 3})
+    with pytest.raises(ConfChangeError) as caught:
+        member.node.campaign_for_rollback()
+    assert caught.value.reason.name == ("FINALIZE_IN_LOG" if is_final else "ROLLBACK_IN_LOG")

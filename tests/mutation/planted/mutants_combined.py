@@ -253,7 +253,7 @@ plant(
     "combined-abort-waits-for-new-voters",
     "incomplete old voters refuse a campaign for the rollback while the new ones are down",
     "abort_refused",
-    (f"{_LOST}._applied_voters", "prs.deciding_voters()", "prs.voter_ids()"),
+    (f"{_LOST}._voters", "prs.deciding_voters()", "prs.voter_ids()"),
     needs=_with("operator"),
 )
 plant(
