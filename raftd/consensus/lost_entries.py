@@ -182,7 +182,9 @@ class LostEntries:
             return None
         place = _Place(growth.committed_term, growth.committed_entry)
         is_lost = self._place(log.last_index()) < place
-        return place if is_lost or log.match_term(place.number, place.term) else None
+        # If it is compacted, a later entry of its term proves that it was not replaced.
+        index = max(place.number, log.first_index() - 1)
+        return place if is_lost or log.match_term(index, place.term) else None
 
     def _lost_voters(self) -> list[int]:
         """Return the voters of a recorded entry that this incomplete log does not reach."""

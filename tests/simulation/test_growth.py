@@ -6,10 +6,11 @@ import pytest
 
 from raft.eraftpb import MsgAppendResponse, MsgHeartbeatResponse
 from raftd.membership.status import phase_of
+from raftd.storage.growth import Growth, save_growth
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation import test_combined
 from tests.simulation.combined.growth import CHANGES, SIZES, Schedule, cases, check, schedules
-from tests.simulation.test_combined import START, append_growth, ask_for_growth, done
+from tests.simulation.test_combined import START, append_growth, ask_for_growth, done, lose_sector
 
 cluster = test_combined.cluster
 
@@ -83,3 +84,28 @@ def test_a_lagging_voter_does_not_show_its_addition_as_aborted(cluster):
     done(run, 1, kind=Change.ABORT)
     assert run.wait(1000.0, lambda: new.engine.unapplied("ROLLBACK"))
     assert (phase_of(new.engine, new.planned), new.raft.promotable()) == ("leaving", True)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_compacted_growth_is_named_unless_it_was_replaced(cluster, is_replaced):
+    run = cluster(1)
+    first = run.world.nodes[1]
+    ask_for_growth(run, "BEGIN", 2)
+    assert run.wait(5000.0, first.raft.is_in_membership_change)
+    begin = first.raft.prs.begin_index
+    if is_replaced:
+        # As if the operator had accepted the loss of an earlier leader's entry at that index.
+        place = first.raft.term - 1, begin
+        save_growth(first.engine.lost_entries._kv, Growth(*place, [1, 2], *place))
+    assert run.serves(5000.0)
+    run.world.operate(1, "compact", 0)
+    assert run.serves(5000.0)
+    first.note_end()
+    assert run.serves(5000.0)
+    run.kill(2)
+    lose_sector(run, 1)
+    run.world.start(1)
+    assert first.raft.raft_log.first_index() > begin + 1
+    report = first.engine.lost_entries.report()
+    assert report.incomplete
+    assert report.growth_index == (0 if is_replaced else begin)
