@@ -130,7 +130,10 @@ def _of(member: int, cause: Cause, what: str, advice: str) -> Problem:
 
 def incomplete_problem(member: int) -> Problem:
     """Return the problem of a member whose log is incomplete."""
-    advice = "stop no other member until it has received them again from the leader"
+    advice = (
+        f"stop no other member until node {member} has caught up with a leader; if none is "
+        f"elected, see `raftctl health` on node {member}"
+    )
     return _of(member, Cause.LOG_INCOMPLETE, INCOMPLETE, advice)
 
 

@@ -5,7 +5,7 @@ import pytest
 from raft.eraftpb import ConfState
 from raftd.consensus.causes import write_refusal
 from raftd.consensus.facts import Facts, MemberStatus
-from raftd.consensus.health import judge
+from raftd.consensus.health import judge, why_no_leader
 from raftd.consensus.sync import Lag
 from raftd.consensus.tolerance import obstacles, own_problems, repairs
 
@@ -54,6 +54,12 @@ def test_only_nodes_that_may_be_down_are_to_be_started():
     advice = repairs(own_problems(facts(missing=missing, remedies={3: "node 3 runs: see to it"})))
     assert advice.startswith("start nodes 2, 4 if they are down")
     assert advice.endswith(";\nnode 3 runs: see to it")
+
+
+def test_a_learner_without_a_leader_refers_to_the_incomplete_voter():
+    config = ConfState(voters=[2], learners=[1])
+    problem = why_no_leader(facts(config=config, leader=0, incomplete=[2]))
+    assert "`raftctl health` on node 2" in problem.advice
 
 
 @pytest.mark.parametrize(
