@@ -230,8 +230,9 @@ class Node:
         """End the term, hand leadership over, finish pending requests, and stop.
 
         Waits at most ``shutdown_timeout`` seconds for the handover and the requests. Nothing of the
-        node is left running. If this call is cancelled, the node stops nevertheless; another call
-        waits for that. In a forked child of the node's process it does nothing.
+        node is left running, except lookups of host names, which cannot be cancelled. If this call
+        is cancelled, the node stops nevertheless; another call waits for that. In a forked child of
+        the node's process it does nothing.
         """
         if (member := self._member) is not None:
             self._withdraw()
