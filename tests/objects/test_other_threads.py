@@ -257,6 +257,78 @@ def test_no_call_sees_a_change_that_follows_the_end_of_another_use(member, ways)
     assert node.call("seen") == [0, []]
 
 
+def _in_thread(function, *args):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(function, *args).result()
+
+
+def test_a_setter_and_a_running_read_change_other_parts_of_a_large_value(member):
+    node, initial = member(Dial, 4), [0] * 600
+    node.root._log = initial.copy()
+
+    def append(dial):
+        dial._log.append(1)
+        _in_thread(setattr, dial, "run", lambda dial: dial._log.__setitem__(5, 1))
+        assert node.machine.state.untraced["", "_log"] == (initial,)
+
+    node.root.look(append)
+    assert node.call("seen") == [0, initial]
+
+
+def test_a_setter_uses_a_shared_part_that_a_running_read_has_changed(member):
+    class Shared(Dial):
+        def __init__(self):
+            super().__init__()
+            self._logs = [self._log]
+
+    def append(dial):
+        dial._logs[0].append(1)
+        _in_thread(setattr, dial, "run", lambda dial: dial._logs[0].append(2))
+        assert node.machine.state.untraced["", "_log"] == ([],)
+
+    (node := member(Shared, 4)).root.look(append)
+
+
+def test_a_setter_ends_between_two_uses_by_a_linearizable_read(member):
+    node, has_fetched, may_end = member(Dial, 4), Event(), Event()
+
+    def append(dial):
+        len(dial._log), may_end.set(), ended.result()
+        dial._log.append(1)
+
+    with ThreadPoolExecutor(1) as pool:
+        ended = pool.submit(
+            setattr, node.root, "run", lambda dial: (dial._log, has_fetched.set(), may_end.wait())
+        )
+        has_fetched.wait()
+        run_read(node.machine.state, "look", [append], {})
+    assert node.call("seen") == [0, []]
+
+
+def test_a_call_restores_an_attribute_while_a_setter_looks_for_it(member):
+    node = member(Dial, 4)
+    state = node.machine.state
+    node.root.run = lambda dial: delattr(dial, "_log")
+    with _switching(
+        lambda: node.call("seen"), lambda: state.watches and not state.is_locked_here()
+    ):
+        node.root.run = lambda dial: getattr(dial, "_log", []).append(1)
+    assert node.call("seen") == [0, []]
+
+
+def test_a_value_of_the_class_is_reset_after_a_call_has_listed_the_attributes(member):
+    node = member(type("Dial", (Dial,), {"_level": 0, "_log": [], "__init__": lambda _: None}), 4)
+    node.root.look(CHANGES["append"])
+
+    class Interrupted(dict):
+        def get(self, *args):
+            _in_thread(empty_caches, node.machine.state)
+            return super().get(*args)
+
+    node.machine.state.deleted_names = Interrupted()
+    assert node.call("seen") == [0, []]
+
+
 def test_a_call_without_private_attributes_does_not_wait_for_a_read_that_copies_one(member):
     """The copy may be waiting for a lock that the method holds."""
     node = member(raftd.ReplicatedCounter, 4)

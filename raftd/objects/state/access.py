@@ -39,7 +39,7 @@ from raftd.objects.state.base import (
 )
 from raftd.objects.state.equality import are_equal
 from raftd.objects.state.state import Attribute, State
-from raftd.objects.state.ties import Ties
+from raftd.objects.state.ties import Ties, serves_process
 from raftd.objects.state.unsaved import Unsaved, outline
 from raftd.objects.state.visits import (
     LARGE_ITEMS,
@@ -154,7 +154,9 @@ class Watch:
             if state.row_of(*key) is not None:
                 state.handed_out.add(key)
             elif key in self._used:
-                state.untraced[key] = (visit.former(),)
+                # A setter may have saved it since, and changed parts that the visit has not saved.
+                if any(each is visit.value for each in state.untraced.get(key, (visit.value,))):
+                    state.untraced[key] = (visit.former(),)
                 # Another thread has dropped the aids if it has fetched the attribute meanwhile.
                 is_shared = state.read_aids.pop(key, None) is not visit.aids
                 state.traces[key] = Trace(visit.value, paths[:LARGE_ITEMS], is_shared=is_shared)
@@ -164,7 +166,7 @@ class Watch:
             if (before := state.untraced.get(key)) is None:
                 continue
             after = private.present(instance, key[1])
-            if (is_same := are_equal(before, after)) or _serves_process(state, before, after):
+            if (is_same := are_equal(before, after)) or serves_process(state, before, after):
                 if not is_same:
                     self.ties.note_visible(key)
                 if not (is_same and self._hand_over(instance, key)):
@@ -196,7 +198,7 @@ class Watch:
     def _hand_over(self, instance: Stateful, key: Attribute) -> bool:
         """Leave the comparison to a read or setter that may still change it; return whether."""
         for other in list(self._state.watches):
-            if key in (other._used if other._is_fresh else other._seen):
+            if key in other._seen:
                 other._use(instance, key)
                 return True
         return False
@@ -219,7 +221,8 @@ class Watch:
         if key in self._groups or key not in self._state.aliases:
             return
         group = self._groups[key] = {}
-        for (holder, alias), value in aliases.group_of(self._state, key).items():
+        for (holder, alias), found in aliases.group_of(self._state, key).items():
+            value = holder.former(alias, found)
             aids = holder.read_aids.setdefault(alias, Aids())
             saved = aids.for_aliases
             if saved is None or not (is_large(value) or saved.matches(value, often=True)):
@@ -248,6 +251,8 @@ class Watch:
                 fetch = _of_class
             elif private.present(instance, key[1]):
                 return self._lend(instance, key, fetch(instance, key[1]))
+            elif key in state.untraced:  # A call may put it back before a setter has looked.
+                fetch = _of_class
         return fetch(instance, key[1])
 
     def get_cached(self, instance: Stateful, key: Attribute, fetch: _Fetch) -> Any:
@@ -276,7 +281,7 @@ class Watch:
         if not self._setter:
             return self.visit(key, value)
         # A setter does not hold the lock, so a call may need the former value at any time.
-        state.untraced[key] = (Saved(value).copy,)
+        state.untraced[key] = (Saved(state.former(key, value)).copy,)
         state.read_aids.pop(key, None)
         return value
 
@@ -418,16 +423,6 @@ def _of_class(instance: Stateful, name: str) -> Any:
     if not found or name in layout(kind).slots:
         raise AttributeError(name)
     return found[0].__get__(instance, kind) if hasattr(type(found[0]), "__get__") else found[0]
-
-
-def _serves_process(state: State, before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
-    """Return whether a change is about a lock or a callback, which methods must then get."""
-    try:
-        shared = private.shared_in(state, after)
-    except RuntimeError:  # Another thread is changing it, or it is too deep.
-        return True
-    is_empty = not after or after[0] is None
-    return bool(shared or is_empty) and shared != private.shared_in(state, before)
 
 
 def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:

@@ -100,6 +100,12 @@ class State:
         """Return whether a read or the program may have changed this attribute."""
         return key in self.untraced or key in self.handed_out or key in self.tied_properties
 
+    def former(self, key: Attribute, value: Any) -> Any:
+        """Return a value without the changes that running reads are making in it."""
+        for watch in list(self.watches):
+            value = watch.former(key, value)
+        return value
+
     def forget(self, key: Attribute) -> None:
         """Drop what reads have noted about an attribute that no longer exists."""
         self.from_setters.discard(key)

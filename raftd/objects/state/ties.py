@@ -8,7 +8,7 @@ from typing import Any
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.state import advice
 from raftd.objects.state.caches import groups_of, is_filled, survives_reset
-from raftd.objects.state.private import belongs_to_process, is_watched, present
+from raftd.objects.state.private import belongs_to_process, is_watched, present, shared_in
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.unsaved import Unsaved, outline
 from raftd.objects.state.visits import Trace
@@ -89,6 +89,16 @@ class Ties:
             state.unhidden |= parts.intersection(state.untraced) - state.from_setters
         for key in self._kept:
             state.traces[key] = Trace(None, [], is_shared=True)
+
+
+def serves_process(state: State, before: tuple[Any, ...], after: tuple[Any, ...]) -> bool:
+    """Return whether a change is about a lock or a callback, which methods must then get."""
+    try:
+        shared = shared_in(state, after)
+    except RuntimeError:  # Another thread is changing it, or it is too deep.
+        return True
+    is_empty = not after or after[0] is None
+    return bool(shared or is_empty) and shared != shared_in(state, before)
 
 
 def _is_assigned(state: State, key: Attribute) -> bool:

@@ -154,13 +154,21 @@ class ObjectTransaction:
             for name in private.class_values(kind):
                 if name not in values:
                     with self.state.trace_lock:
-                        before = self.state.untraced.get((path, name)) or (getattr(kind, name),)
+                        before = self.state.untraced.get((path, name))
+                        before = before or self._class_value(path, name)
                         self._lend(instance, name, before[0])
         if len(values) > count and applying.features.ignores_caches:
             # Their order in the program's object depends on this member's reads and restarts.
             for name in sorted(list(values)[count:]):
                 values[name] = dict.pop(values, name)
         return instance
+
+    def _class_value(self, path: str, name: str) -> tuple[Any, ...]:
+        """Return a value of the class, or the copy that a reset has just put in its place."""
+        original = self.state.objects[path]
+        if is_private(name) and self.state.row_of(path, name) is None:
+            return private.present(original, name)
+        return (getattr(type(original), name),)
 
     def borrow(self, instance: Stateful, name: str) -> None:
         """Give a working copy a private attribute of the program's object, if it has that."""
@@ -192,8 +200,7 @@ class ObjectTransaction:
         scope = instance._raftd
         assert isinstance(scope, Scope)
         where = self.where(join(scope.path, name))
-        for watch in list(self.state.watches):
-            value = watch.former((scope.path, name), value)
+        value = self.state.former((scope.path, name), value)
         copy = private.duplicate(value, where, self.stand_in, sharing=self.share)
         scope.borrowed[name] = self.fingerprint(copy)
         assign(instance, name, copy)
