@@ -19,6 +19,7 @@ import raftd
 from raftd.objects.format import classes
 from raftd.objects.state.publish import empty_caches
 from raftd.objects.state.runner import run_read
+from raftd.objects.state.visits import Aids, Visit
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -329,12 +330,21 @@ def test_a_value_of_the_class_is_reset_after_a_call_has_listed_the_attributes(me
     assert node.call("seen") == [0, []]
 
 
-def test_a_call_without_private_attributes_does_not_wait_for_a_read_that_copies_one(member):
+@pytest.mark.parametrize("version", [2, 3, 4])
+def test_a_method_does_not_wait_for_a_read_that_copies_a_value(member, version):
     """The copy may be waiting for a lock that the method holds."""
-    node = member(raftd.ReplicatedCounter, 4)
-    node.call("add", 1)
+
+    class Counted(Dial):
+        names = []
+
+        @raftd.replicated
+        def add(self, amount):
+            self.total = amount + self._level + len(self._log + self.names)
+            return self.total
+
+    node = member(Counted, version)
     with ThreadPoolExecutor(1) as pool, node.machine.state.trace_lock:
-        assert pool.submit(node.call, "add", 1).result(timeout=20) == 2
+        assert pool.submit(node.call, "add", 2).result(timeout=20) == 2
 
 
 @pytest.mark.parametrize("fallback", [{"_level": 9, "_log": 9}, {"__getattr__": lambda *_: 9}])
@@ -360,6 +370,24 @@ def test_attributes_are_deleted_and_reset_while_a_call_lists_them(member, fallba
         for _ in range(100):
             change()
             assert node.call("seen") == [0, []]
+
+
+def test_a_read_is_undoing_its_additions_while_a_call_needs_the_former_value():
+    """The order of an ``OrderedDict`` cannot be copied without the hashes of its keys."""
+    due = []
+
+    class Key:
+        def __hash__(self):
+            if due:
+                del value[due.pop()]
+            return 1
+
+    value = OrderedDict.fromkeys(range(600))
+    visit = Visit(value, Aids())
+    lent, key = visit.lend((), value), Key()
+    lent["first"] = lent[key] = 1
+    due.append(key)
+    assert list(visit.former()) == list(range(600))
 
 
 class StoredDial(Dial):

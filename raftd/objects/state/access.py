@@ -8,7 +8,6 @@ too, or the read has also changed something that cannot be hidden.
 """
 
 import inspect
-import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,7 +19,7 @@ from raftd.objects.format.codec import is_scalar
 from raftd.objects.format.features import applying, refuse_probe, using
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.tables import DICT, LIST, OBJECT
-from raftd.objects.state import advice, aliases, caches, private, publish, representers
+from raftd.objects.state import advice, aliases, caches, claims, private, publish, representers
 from raftd.objects.state.attributes import Attributes
 from raftd.objects.state.base import (
     BUILT_IN,
@@ -33,9 +32,11 @@ from raftd.objects.state.base import (
     behind_proxy,
     dict_of,
     in_call,
+    is_held,
     is_private,
     is_read_by_its_node,
     layout,
+    of_class,
 )
 from raftd.objects.state.equality import are_equal
 from raftd.objects.state.state import Attribute, State
@@ -77,6 +78,7 @@ class Watch:
         "_getters",
         "_groups",
         "_hidden",
+        "_is_ending",
         "_is_fresh",
         "_outer",
         "_seen",
@@ -91,6 +93,7 @@ class Watch:
     def __init__(self, state: State, *, is_fresh: bool = False, setter: str = "") -> None:
         self._state = state
         self._is_fresh = is_fresh
+        self._is_ending = False
         self._setter = setter
         self._used: dict[Attribute, Stateful] = {}  # Those that had no trace before.
         self._seen: set[Attribute] = set()  # All private ones that it has used.
@@ -111,8 +114,11 @@ class Watch:
         _current.watch, state = self._outer, self._state
         if self._seen or self._visits:
             with state.trace_lock:
-                state.watches.discard(self)
-                self._end()
+                try:
+                    self._is_ending = True
+                    self._end()
+                finally:  # Until then a method needs its former values.
+                    state.watches.discard(self)
 
     def _see(self, key: Attribute) -> None:
         self._seen.add(key)
@@ -198,7 +204,7 @@ class Watch:
     def _hand_over(self, instance: Stateful, key: Attribute) -> bool:
         """Leave the comparison to a read or setter that may still change it; return whether."""
         for other in list(self._state.watches):
-            if key in other._seen:
+            if key in other._seen and not other._is_ending:
                 other._use(instance, key)
                 return True
         return False
@@ -238,7 +244,7 @@ class Watch:
             self._see(key)
             aids = state.read_aids.get(key) or state.read_aids.setdefault(key, Aids())
             if aids.is_held is None and key not in state.untraced:
-                aids.is_held = _is_held(instance, key[1])
+                aids.is_held = is_held(instance, key[1])
             if aids.unsaved is None:  # Of the former value: a reset drops what reads have added.
                 aids.unsaved = Unsaved(state.untraced.get(key, private.present(instance, key[1])))
             if aids.unsaved:
@@ -246,14 +252,16 @@ class Watch:
             self._save_aliases(key)
             # An assignment by the program removes the former value without this lock.
             if self._hides(key) and (before := state.untraced.get(key)) is not None:
-                if found := self._hidden.get(key, before):
-                    return found[0] if key in self._hidden else self.visit(key, found[0])
-                fetch = _of_class
-            elif private.present(instance, key[1]):
-                return self._lend(instance, key, fetch(instance, key[1]))
+                if (found := self._hidden.get(key, before)) and key not in self._hidden:
+                    found = (self.visit(key, found[0]),)
+                fetch = of_class
+            elif found := private.present(instance, key[1]):
+                found = (self._lend(instance, key, fetch(instance, key[1])),)
             elif key in state.untraced:  # A call may put it back before a setter has looked.
-                fetch = _of_class
-        return fetch(instance, key[1])
+                fetch = of_class
+            if state.claims:
+                claims.serve(state, key, self._groups.get(key, ()))
+        return found[0] if found else fetch(instance, key[1])
 
     def get_cached(self, instance: Stateful, key: Attribute, fetch: _Fetch) -> Any:
         """Return a cached property that is not stored."""
@@ -327,6 +335,7 @@ class Watch:
             if key not in self._state.untraced:
                 self._state.untraced[key] = before
                 self._use(instance, key)
+            claims.serve(self._state, key)
             if self._setter and _is_plain(type(instance), key[1]):
                 # At once, or a call could reset the attribute first, and later ones would see it.
                 _change(instance, key[1], *value)
@@ -406,23 +415,6 @@ def _change(instance: Stateful, name: str, *value: Any) -> None:
     """Assign an attribute, or delete it."""
     change: Any = object.__setattr__ if value else object.__delattr__
     change(instance, name, *value)
-
-
-def _is_held(instance: Stateful, name: str) -> bool:
-    """Return whether anything but an object's own attribute refers to its value."""
-    attribute = {name: object()}
-    copies = dict(attributes_of(instance)), dict(attribute)
-    own, alone = (sys.getrefcount(each.get(name)) for each in copies)
-    return own > alone  # Also for a value of the class: many refer to None.
-
-
-def _of_class(instance: Stateful, name: str) -> Any:
-    """Return an attribute as an object without a value of its own has it; else AttributeError."""
-    kind = type(instance)
-    found = [vars(base)[name] for base in kind.__mro__ if name in vars(base)]
-    if not found or name in layout(kind).slots:
-        raise AttributeError(name)
-    return found[0].__get__(instance, kind) if hasattr(type(found[0]), "__get__") else found[0]
 
 
 def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:

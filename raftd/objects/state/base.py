@@ -1,5 +1,6 @@
 """Access to the attributes and methods of a replicated object, for the other modules."""
 
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -215,6 +216,23 @@ def attributes_of(instance: Stateful) -> dict[str, Any]:
         except AttributeError:
             continue
     return found
+
+
+def is_held(instance: Stateful, name: str) -> bool:
+    """Return whether anything but an object's own attribute refers to its value."""
+    attribute = {name: object()}
+    copies = dict(attributes_of(instance)), dict(attribute)
+    own, alone = (sys.getrefcount(each.get(name)) for each in copies)
+    return own > alone  # Also for a value of the class: many refer to None.
+
+
+def of_class(instance: Stateful, name: str) -> Any:
+    """Return an attribute as an object without a value of its own has it; else AttributeError."""
+    kind = type(instance)
+    found = [vars(base)[name] for base in kind.__mro__ if name in vars(base)]
+    if not found or name in layout(kind).slots:
+        raise AttributeError(name)
+    return found[0].__get__(instance, kind) if hasattr(type(found[0]), "__get__") else found[0]
 
 
 def is_private(name: object) -> bool:

@@ -11,6 +11,17 @@ from raftd.objects.state.private import inner_values, new_copier, reachable
 _CONTAINERS: Final = (dict, list, set, bytearray, defaultdict, OrderedDict, Counter, deque)
 
 
+def shallow_copy(container: Any) -> Any:
+    """Copy a container to which a read is adding items, or from which it is removing them again."""
+    while True:
+        size = len(container)
+        try:
+            return copy.copy(container)
+        except (RuntimeError, KeyError):  # An OrderedDict lets other threads run meanwhile.
+            if len(container) == size:
+                raise
+
+
 def copy_containers(value: Any, *, declared: bool = False) -> Any:
     """Return a value with its lists, dicts and sets copied at every depth.
 

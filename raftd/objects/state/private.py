@@ -13,7 +13,7 @@ import operator
 import re
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView
+from collections.abc import Callable, Iterable, Iterator, Mapping, MappingView, Sized
 from contextlib import suppress
 from datetime import tzinfo
 from functools import cached_property, lru_cache, partial
@@ -326,6 +326,10 @@ class _Unusable:
         raise Unstorable(f"{self._where} holds an iterator, which cannot be stored; use a number")
 
 
+class Overtaken(BaseException):
+    """A read or a setter may have changed the value that was being copied."""
+
+
 def duplicate(
     value: Any,
     where: str,
@@ -333,16 +337,20 @@ def duplicate(
     *,
     ordered: bool = True,
     sharing: Callable[[str, Any], None] | None = None,
+    overtaken: Sized = (),
 ) -> Any:
     """Return a copy of a value that shares only what belongs to the process.
 
     Args:
         ordered: The copy is for a replicated method, so its sets have a fixed order.
         sharing: Is called with ``where`` and each part that is not copied.
+        overtaken: Once it has an item, the next part raises `Overtaken` and has no other effect.
     """
     if type(value) in _PLAIN:
         return value
-    return _Copier(where, own, ordered, sharing).copy(value)
+    copier = _Copier(where, own, ordered, sharing)
+    copier.overtaken = overtaken
+    return copier.copy(value)
 
 
 def new_copier() -> Callable[[Any], Any]:
@@ -351,6 +359,8 @@ def new_copier() -> Callable[[Any], Any]:
 
 
 class _Copier:
+    overtaken: Sized = ()
+
     def __init__(
         self, where: str, own: Own, ordered: bool, sharing: Callable[[str, Any], None] | None = None
     ) -> None:
@@ -372,6 +382,8 @@ class _Copier:
         kind: Any = type(value)
         if kind in _PLAIN or kind in _IMMUTABLE:
             return value
+        if self.overtaken:
+            raise Overtaken
         if id(value) in self._done:
             return self._done[id(value)][1]
         if kind is list:
@@ -455,7 +467,11 @@ class _Copier:
         return method._raftd_rebound(stand_in)
 
     def _object(self, value: Any) -> Any:
-        parts = parts_of(value)
+        try:
+            parts = parts_of(value)
+        finally:
+            if self.overtaken:  # Also instead of an error that the change has caused.
+                raise Overtaken
         if parts is None or type(value) is object:
             return self._shared(value)
         factory, arguments, state, items, pairs = parts

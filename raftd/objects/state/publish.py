@@ -365,16 +365,18 @@ class _Update:
             elif not row.startswith(OBJECT):
                 self.attribute(path, name)
             return
-        if (untraced := state.untraced.pop((path, name), None)) is not None:
+        if (untraced := state.untraced.get((path, name))) is not None:
             state.read_aids.pop((path, name), None)
             state.traces.pop((path, name), None)
             self._set(instance, name, *untraced)
             state.unhidden.discard((path, name))
             if not untraced:
                 state.forget((path, name))  # A memo in ``vars`` has a key for each argument.
-            elif not is_private(name):
+            if untraced and not is_private(name):
                 # Calls would get the class's value, which is still filled.
                 state.untraced[path, name] = tuple(Saved(each).copy for each in untraced)
+            else:  # A running method needs it until the object has it.
+                self._steps.append((state.untraced.pop, (path, name), None))
         state.tied_properties.discard((path, name))
         value = self._value(instance, name) if name in layout(type(instance)).caches else ()
         if value and (not is_private(name) or not survives_reset(state, (path, name), *value)):

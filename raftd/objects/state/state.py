@@ -36,9 +36,10 @@ class State:
         self.lock = new_rlock()
         # For `untraced` and the like. Unlike `lock` it is not held while a read or a setter runs.
         # But copying a value under it runs code such as ``__getstate__``, which may wait for a lock
-        # of the program. So a method takes it only for a private attribute or a value of the class.
+        # of the program. So a method does not take it; see `claims`.
         self.trace_lock = new_rlock()
         self.watches: set[Any] = set()  # Each `access.Watch` that is using private attributes.
+        self.claims: set[Any] = set()  # Each `claims.Claim` of the running method.
         self.reader = 0  # The thread that runs a read-only method.
         self.busy = False  # A call runs without a node.
         self.machine: Any = None  # Its `ObjectMachine`, once it has one.
@@ -173,7 +174,7 @@ class State:
                 " other processes reach it with raftd.ObjectClient"
             )
         uncopied = "lock", "trace_lock", "_waiters", "replaced", "holders", "aliases", "schemas"
-        return {k: v for k, v in vars(self).items() if k not in (*uncopied, "hosted")}
+        return {k: v for k, v in vars(self).items() if k not in (*uncopied, "hosted", "claims")}
 
     def __setstate__(self, attributes: dict[str, Any]) -> None:
         State.__init__(self, None)
@@ -188,6 +189,7 @@ def _after_fork() -> None:
         if state.reader != threading.get_ident():
             state.lock, state.reader = new_rlock(), 0
         state._waiters, state.trace_lock, state.watches = set(), new_rlock(), set()
+        state.claims = set()
 
 
 os.register_at_fork(after_in_child=_after_fork)

@@ -4,6 +4,8 @@ A working copy is made from the rows alone. Only private attributes that no call
 from the program's objects, as copies.
 """
 
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from raftd.objects.format import placeholders
@@ -27,6 +29,7 @@ from raftd.objects.state.base import (
     layout,
 )
 from raftd.objects.state.captured import Originals
+from raftd.objects.state.claims import Claim, Lookup, untraced_or
 from raftd.objects.state.containers import copy_containers
 from raftd.objects.state.copies import ItemCopies
 from raftd.objects.state.lazy import Loan
@@ -153,10 +156,7 @@ class ObjectTransaction:
                     self.borrow(instance, name)
             for name in private.class_values(kind):
                 if name not in values:
-                    with self.state.trace_lock:
-                        before = self.state.untraced.get((path, name))
-                        before = before or self._class_value(path, name)
-                        self._lend(instance, name, before[0])
+                    self._lend(instance, name, partial(self._class_value, path, name))
         if len(values) > count and applying.features.ignores_caches:
             # Their order in the program's object depends on this member's reads and restarts.
             for name in sorted(list(values)[count:]):
@@ -165,45 +165,57 @@ class ObjectTransaction:
 
     def _class_value(self, path: str, name: str) -> tuple[Any, ...]:
         """Return a value of the class, or the copy that a reset has just put in its place."""
-        original = self.state.objects[path]
+        found: tuple[Any, ...] = ()
         if is_private(name) and self.state.row_of(path, name) is None:
-            return private.present(original, name)
-        return (getattr(type(original), name),)
+            found = self._own_value(path, name)
+        return found or (getattr(type(self.state.objects[path]), name),)
 
     def borrow(self, instance: Stateful, name: str) -> None:
         """Give a working copy a private attribute of the program's object, if it has that."""
         scope = instance._raftd
         assert isinstance(scope, Scope)
-        original = self.state.objects[scope.path]
-        with self.state.trace_lock:
-            self._borrow(instance, scope, original, name)
-
-    def _borrow(self, instance: Stateful, scope: Scope, original: Stateful, name: str) -> None:
-        own = attributes_of(original)
-        if (untraced := self.state.untraced.get((scope.path, name))) is not None:
-            own = {name: untraced[0]} if untraced else {}
-        if not is_private(name) or name not in own or self.row_of(scope.path, name) is not None:
+        if not is_private(name) or self.row_of(scope.path, name) is not None:
             return
-        if name in layout(type(original)).caches and not caches.is_lent(
-            self.state, (scope.path, name), own[name], self.where(join(scope.path, name))
-        ):
-            return
-        if name in layout(type(original)).local:
-            assign(instance, name, own[name])
+        own = partial(self._own_value, scope.path, name)
+        if name in layout(type(instance)).local:
+            for value in own():
+                assign(instance, name, value)
         elif not applying.features.tracks_private:
-            scope.borrowed[name] = own[name]
-            assign(instance, name, copy_containers(own[name]))
+            for value in untraced_or(self.state, (scope.path, name), own):
+                scope.borrowed[name] = value
+                assign(instance, name, copy_containers(value))
         elif not (name in scope.borrowed or name in scope.assigned):
-            self._lend(instance, name, own[name])
+            self._lend(instance, name, own)
 
-    def _lend(self, instance: Stateful, name: str, value: Any) -> None:
+    def _own_value(self, path: str, name: str) -> tuple[Any, ...]:
+        """Return the value, or none, that the program's object has for a call."""
+        original = self.state.objects[path]
+        if name not in (own := attributes_of(original)):
+            return ()
+        if name in layout(type(original)).caches and not caches.is_lent(
+            self.state, (path, name), own[name], self.where(join(path, name))
+        ):
+            return ()
+        return (own[name],)
+
+    def _lend(self, instance: Stateful, name: str, own: Lookup) -> None:
         scope = instance._raftd
         assert isinstance(scope, Scope)
         where = self.where(join(scope.path, name))
-        value = self.state.former((scope.path, name), value)
-        copy = private.duplicate(value, where, self.stand_in, sharing=self.share)
-        scope.borrowed[name] = self.fingerprint(copy)
-        assign(instance, name, copy)
+        duplicate = partial(private.duplicate, where=where, own=self.stand_in, sharing=self.share)
+        claim, copy = Claim(self.state, (scope.path, name), own), None
+        try:
+            self.state.claims.add(claim)
+            with suppress(private.Overtaken):
+                if found := claim.find():
+                    copy = duplicate(found[0], overtaken=claim.saved)
+        finally:
+            self.state.claims.discard(claim)
+        if claim.saved and (found := claim.saved[0]):
+            copy = duplicate(found[0])
+        if found:
+            scope.borrowed[name] = self.fingerprint(copy)
+            assign(instance, name, copy)
 
     def fingerprint(self, value: Any) -> Any:
         """Return the form in which a lent attribute is compared before and after the call."""

@@ -17,6 +17,7 @@ from typing import Any, Final
 from raftd.objects.format.codec import ItemView
 from raftd.objects.format.namespaces import defined_in
 from raftd.objects.state.census import Census
+from raftd.objects.state.containers import shallow_copy
 from raftd.objects.state.equality import are_equal, fingerprint
 from raftd.objects.state.private import is_watched, mutable_parts, repeated_parts, save
 from raftd.objects.state.unsaved import Unsaved
@@ -70,7 +71,7 @@ class _Past:
 
         def undone(part: Any) -> Any:
             if id(part) in self.items and id(part) not in done:
-                done[id(part)] = former = part.copy()
+                done[id(part)] = former = shallow_copy(part)
                 for key, item in reversed(self.items[id(part)][1].copy().items()):
                     _set_item(type(part), former, key, item)
             return done.get(id(part), part)
@@ -219,7 +220,7 @@ class Visit:
 
     def _is_scan(self, path: Path) -> bool:
         """Return whether comparing the whole value is faster than saving further parts."""
-        count, census = len(self._saved), self.aids.whole and self.aids.whole.census
+        count, census = len(self._saved), (whole := self.aids.whole) and whole.census
         if census:
             return count > census.size // _CENSUS_SHARE
         if len(path) == 1:
