@@ -317,6 +317,39 @@ def test_a_call_restores_an_attribute_while_a_setter_looks_for_it(member):
     assert node.call("seen") == [0, []]
 
 
+def test_a_call_resets_a_public_value_of_the_class_before_a_setter_ends(member):
+    class Named(Dial):
+        names = []
+
+        @raftd.replicated
+        def seen(self):
+            return self.names
+
+    node = member(Named, 4)
+    node.root.run = lambda dial: (dial.names.append(1), _in_thread(node.call, "seen"))
+    assert node.call("seen") == []
+
+
+def test_a_read_uncovers_a_value_of_the_class_that_it_has_replaced(member):
+    node = member(type("Dial", (Dial,), {"_level": 0, "_log": [], "__init__": lambda _: None}), 4)
+
+    def change(dial):
+        dial._log = None
+        del dial._log
+        dial._log.append(1)
+
+    node.root.look(change)
+    assert node.call("seen") == [0, []]
+
+
+def test_a_call_does_not_hash_a_key_that_a_read_has_removed(member):
+    node, key = member(Dial, 4), make_dataclass("Key", ["part"], unsafe_hash=True)(1)
+    vars(node.root)[key] = 1
+    node.root.look(lambda dial: vars(dial).pop(key))
+    key.part = []
+    assert node.call("seen") == [0, []]
+
+
 def test_a_value_of_the_class_is_reset_after_a_call_has_listed_the_attributes(member):
     node = member(type("Dial", (Dial,), {"_level": 0, "_log": [], "__init__": lambda _: None}), 4)
     node.root.look(CHANGES["append"])
@@ -370,6 +403,21 @@ def test_attributes_are_deleted_and_reset_while_a_call_lists_them(member, fallba
         for _ in range(100):
             change()
             assert node.call("seen") == [0, []]
+
+
+@pytest.mark.parametrize("way", ["read", "setter"])
+def test_a_value_is_changed_after_a_method_has_begun_to_copy_it(member, way):
+    node = member(Dial, 4)
+    due = [node.root.look if way == "read" else lambda change: setattr(node.root, "run", change)]
+
+    class Pause:
+        def __reduce__(self):
+            if due:
+                _in_thread(due.pop(), lambda dial: dial._log[1].append(1))
+            return int, ()
+
+    node.root._log = [Pause(), []]
+    assert node.call("seen") == [0, [0, []]]
 
 
 def test_a_read_is_undoing_its_additions_while_a_call_needs_the_former_value():

@@ -175,7 +175,7 @@ class Watch:
             if (is_same := are_equal(before, after)) or serves_process(state, before, after):
                 if not is_same:
                     self.ties.note_visible(key)
-                if not (is_same and self._hand_over(instance, key)):
+                if not (is_same and (self._hand_over(instance, key) or _covers(instance, key[1]))):
                     state.untraced.pop(key, None)
                 changed.discard(key)
             elif self._setter:
@@ -281,7 +281,11 @@ class Watch:
         state = self._state
         if key in self._visits and self._visits[key].value is value:
             return self.visit(key, value)
-        if not can_change(value) or key in state.untraced:
+        if not can_change(value):
+            return value
+        if (before := state.untraced.get(key)) is not None:
+            if before and before[0] is value:  # An assignment has set it aside without a copy.
+                state.untraced[key] = (Saved(state.former(key, value)).copy,)
             return value
         if type(value) is tuple and state.read_aids.setdefault(key, Aids()).is_constant(value):
             return value
@@ -401,6 +405,12 @@ def run_watched(state: State, read: Callable[[], Any]) -> Any:
             if not [visit for visit in visits if visit.withdraw_outdated()]:
                 raise
         return read()
+
+
+def _covers(instance: Stateful, name: str) -> bool:
+    """Return whether a reset has covered a public value of the class, which calls must not get."""
+    kind: type = type(instance)
+    return not is_private(name) and name in private.class_values(kind) and name in dict_of(instance)
 
 
 def _is_plain(kind: type, name: object) -> bool:

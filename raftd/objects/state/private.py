@@ -175,10 +175,11 @@ def _changes_in_place(kind: Any) -> bool:
 def present(instance: Stateful, name: str) -> tuple[Any, ...]:
     """Return the value, or none, that an object has for itself or from its class."""
     values = attributes_of(instance) if name in layout(type(instance)).slots else dict_of(instance)
-    if name in values:
-        return (values[name],)
-    kind: type = type(instance)
-    return (getattr(kind, name),) if name in class_values(kind) else ()
+    try:
+        return (values[name],)  # In one step, since another thread may delete it.
+    except KeyError:
+        kind: type = type(instance)
+        return (getattr(kind, name),) if name in class_values(kind) else ()
 
 
 def note_initial_private(state: State) -> None:

@@ -147,7 +147,7 @@ class ObjectTransaction:
         # The deleted names are read last, since a read may be about to delete another.
         count, deleted = len(values), self.state.deleted_names
         for name in [*dict_of(original), *deleted.get(path, ())]:
-            is_unstored = name != "_raftd" and name not in rows and is_private(name)
+            is_unstored = is_private(name) and name != "_raftd" and name not in rows
             if is_unstored and hasattr(kind, name) and name not in slots:
                 self.borrow(instance, name)
         if applying.features.tracks_private:
