@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import socket
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from os import getpid, register_at_fork
 from time import monotonic
 from typing import Any, Final
@@ -13,7 +15,6 @@ from weakref import ref
 from raftwire._transport._attempts import Failover, abandoned, not_greeted, not_resolved, not_taken
 from raftwire._transport._channel import Channel
 from raftwire._transport._interrupts import raise_if_interrupt
-from raftwire._transport._lookups import Resolved, look_up, withdraw
 from raftwire._transport._socket import (
     NO_SIGPIPE,
     RECEIVE_BYTES,
@@ -236,11 +237,20 @@ def _is_wait_over(error: OSError) -> bool:
     )
 
 
+@cache  # A finalizer at the interpreter's exit can import nothing.
+def _lookups() -> tuple[Callable[..., None], Callable[..., None]]:
+    """Import the lookups at their first use: raftctl on a socket starts without them."""
+    from raftwire._transport._lookups import look_up, withdraw
+
+    return look_up, withdraw
+
+
 def _look_up(endpoint: str, url: Url, deadline: float, waits: Waits) -> list[Address]:
     """Return the addresses of a name, or raise at the deadline."""
-    done, result = Wakeup(), list[Resolved]()
+    look_up, withdraw = _lookups()
+    done, result = Wakeup(), list[list[Address] | OSError]()
 
-    def deliver(answer: Resolved) -> None:
+    def deliver(answer: list[Address] | OSError) -> None:
         result.append(answer)
         done.set()
 
