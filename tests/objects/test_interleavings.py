@@ -14,6 +14,7 @@ import pytest
 import raftd
 from raftd.objects.format.features import applying
 from raftd.objects.state import visits
+from raftd.objects.state.containers import shallow_copy
 from raftd.objects.state.publish import empty_caches
 from raftd.objects.state.runner import run_read
 
@@ -211,3 +212,28 @@ def test_no_call_sees_a_change_of_a_read_or_a_setter(member, kinds, seed):
 def test_a_copy_needs_a_lock_that_the_other_side_holds(member, kind, is_the_methods):
     for seed in range(4):
         interleave(member, seed, kind, "method" if is_the_methods else kind)
+
+
+def test_a_copy_survives_an_item_that_comes_and_goes():
+    changes = []
+
+    class Interrupted:
+        def __hash__(self):  # Another thread can run here.
+            if changes:
+                items[key := changes.pop()] = 1
+                del items[key]
+            return 7
+
+    items = OrderedDict({Interrupted(): 0, "last": 0})
+    changes.append("cached")
+    assert shallow_copy(items) == items
+    assert not changes
+
+
+def test_a_copy_that_always_fails_is_given_up():
+    class Broken(dict):
+        def __copy__(self):
+            raise KeyError("always")
+
+    with pytest.raises(KeyError):
+        shallow_copy(Broken())

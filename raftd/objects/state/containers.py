@@ -13,13 +13,15 @@ _CONTAINERS: Final = (dict, list, set, bytearray, defaultdict, OrderedDict, Coun
 
 def shallow_copy(container: Any) -> Any:
     """Copy a container to which a read is adding items, or from which it is removing them again."""
+    sizes = [len(container)]
     while True:
-        size = len(container)
         try:
             return copy.copy(container)
         except (RuntimeError, KeyError):  # An OrderedDict lets other threads run meanwhile.
-            if len(container) == size:
+            # One attempt can span the read's last addition and its first removal, but not two.
+            if sizes[-2:] == [size := len(container)] * 2:
                 raise
+            sizes.append(size)
 
 
 def copy_containers(value: Any, *, declared: bool = False) -> Any:

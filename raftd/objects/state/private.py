@@ -349,9 +349,7 @@ def duplicate(
     """
     if type(value) in _PLAIN:
         return value
-    copier = _Copier(where, own, ordered, sharing)
-    copier.overtaken = overtaken
-    return copier.copy(value)
+    return _Copier(where, own, ordered, sharing, overtaken).copy(value)
 
 
 def new_copier() -> Callable[[Any], Any]:
@@ -360,11 +358,15 @@ def new_copier() -> Callable[[Any], Any]:
 
 
 class _Copier:
-    overtaken: Sized = ()
-
     def __init__(
-        self, where: str, own: Own, ordered: bool, sharing: Callable[[str, Any], None] | None = None
+        self,
+        where: str,
+        own: Own,
+        ordered: bool,
+        sharing: Callable[[str, Any], None] | None = None,
+        overtaken: Sized = (),
     ) -> None:
+        self._overtaken = overtaken
         self._sharing = sharing
         self._where = where
         self._own = own
@@ -383,7 +385,7 @@ class _Copier:
         kind: Any = type(value)
         if kind in _PLAIN or kind in _IMMUTABLE:
             return value
-        if self.overtaken:
+        if self._overtaken:
             raise Overtaken
         if id(value) in self._done:
             return self._done[id(value)][1]
@@ -471,7 +473,7 @@ class _Copier:
         try:
             parts = parts_of(value)
         finally:
-            if self.overtaken:  # Also instead of an error that the change has caused.
+            if self._overtaken:  # Also instead of an error that the change has caused.
                 raise Overtaken
         if parts is None or type(value) is object:
             return self._shared(value)
