@@ -11,7 +11,7 @@ from copy import copy
 from typing import Final
 from weakref import WeakValueDictionary
 
-from raftwire._transport._lookups import Resolved, look_up
+from raftwire._transport._socket import Resolved, look_up
 
 _KEPT_SECONDS: Final = 30.0
 """How long an answer stands in for later ones."""

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections import deque
-from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
 from os import getpid, register_at_fork
 from time import monotonic
 from typing import Any, Final
@@ -19,11 +17,14 @@ from raftwire._transport._socket import (
     NO_SIGPIPE,
     RECEIVE_BYTES,
     Address,
+    Resolved,
     cannot_connect,
     connect,
     connect_limit,
+    look_up,
     numeric_addresses,
     tcp_socket,
+    withdraw,
 )
 from raftwire._transport._waits import BLOCK_MAX_S, Waits, Wakeup
 from raftwire.admin import Call, Response
@@ -237,20 +238,11 @@ def _is_wait_over(error: OSError) -> bool:
     )
 
 
-@cache  # A finalizer at the interpreter's exit can import nothing.
-def _lookups() -> tuple[Callable[..., None], Callable[..., None]]:
-    """Import the lookups at their first use: raftctl on a socket starts without them."""
-    from raftwire._transport._lookups import look_up, withdraw
-
-    return look_up, withdraw
-
-
 def _look_up(endpoint: str, url: Url, deadline: float, waits: Waits) -> list[Address]:
     """Return the addresses of a name, or raise at the deadline."""
-    look_up, withdraw = _lookups()
-    done, result = Wakeup(), list[list[Address] | OSError]()
+    done, result = Wakeup(), list[Resolved]()
 
-    def deliver(answer: list[Address] | OSError) -> None:
+    def deliver(answer: Resolved) -> None:
         result.append(answer)
         done.set()
 

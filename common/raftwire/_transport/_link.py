@@ -14,17 +14,19 @@ from typing import Any, Final, Literal, cast
 
 from raftwire._transport._attempts import Failover, not_greeted, not_resolved, not_taken
 from raftwire._transport._channel import Channel
-from raftwire._transport._lookups import Resolved, look_up, withdraw
 from raftwire._transport._selector import SelectorTransport, unclaimed
 from raftwire._transport._socket import (
     RECEIVE_BYTES,
     Address,
+    Resolved,
     cannot_connect,
     connect,
     connect_limit,
     is_hung_up,
+    look_up,
     numeric_addresses,
     tcp_socket,
+    withdraw,
 )
 from raftwire._transport._waits import Waits
 from raftwire.admin import Call, Request, Response

@@ -3,15 +3,17 @@
 import _thread
 import asyncio
 import socket
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from raftwire import AdminError, AsyncClient, Client, Code, Outcome, admin
-from raftwire._transport import _lookups
+from raftwire._transport import _socket
 from tests.harness.fake_node import FakeNode
-from tests.harness.processes import DEADLINE, wait_for
+from tests.harness.processes import DEADLINE, environment, wait_for
 
 FOREVER = 3600
 
@@ -137,17 +139,38 @@ def test_calls_share_the_lookups_of_a_name_and_leave_them_behind(kind, monkeypat
         raise socket.gaierror(socket.EAI_NONAME, "no such name")
 
     monkeypatch.setattr(socket, "getaddrinfo", hang)
-    monkeypatch.setattr(_lookups, "_REPEAT_S", 0)
+    monkeypatch.setattr(_socket, "_REPEAT_S", 0)
     for _ in range(4):
         client = kind("http://gone.test:1", timeout=0.01)
         with pytest.raises(AdminError, match="the resolver did not answer"):
             client.status() if kind is Client else asyncio.run(client.status())
     assert len(begun) <= 3
     assert not ended
-    monkeypatch.setattr(_lookups, "_STUCK_S", 0)
-    _lookups.look_up("gone.test", 1, lambda _: None)
+    monkeypatch.setattr(_socket, "_STUCK_S", 0)
+    _socket.look_up("gone.test", 1, lambda _: None)
     wait_for("a lookup in place of those that are stuck", lambda: len(begun) > 3)
     over.set()
+
+
+def run_program(text):
+    subprocess.run([sys.executable, "-c", text], env=environment(), check=True, timeout=DEADLINE)
+
+
+def test_the_first_lookup_imports_nothing():
+    """An import fails in a finalizer, or if a signal handler or forked child meets it halfway."""
+    run_program("""
+import contextlib, socket, sys
+from raftwire import AdminError, Client
+
+def unknown(*_, **__):
+    raise socket.gaierror(socket.EAI_NONAME, "no such name")
+
+socket.getaddrinfo = unknown
+status = Client("http://gone.test:1").status
+sys.meta_path = None
+with contextlib.suppress(AdminError):
+    status()
+""")
 
 
 def test_a_name_is_resolved_where_no_thread_can_start(monkeypatch):
