@@ -85,8 +85,10 @@ def look_up(host: str, port: int, waiter: Waiter, *, yields: bool = True) -> Non
         found: list[Any] = getaddrinfo(host, port, type=socket.SOCK_STREAM)
         return [(family, address) for family, _, _, _, address in found]
 
-    # A forked child lacks its parent's threads, and uvloop cannot wait for a greenlet.
-    query = os.getpid(), getaddrinfo, host, port
+    # A forked child lacks its parent's threads, and uvloop cannot wait for a greenlet. Nor can
+    # another thread: a greenlet runs only while its own thread waits.
+    thread = None if isinstance(start, BuiltinFunctionType) else _thread.get_native_id()
+    query = os.getpid(), thread, getaddrinfo, host, port
     if not sys.is_finalizing():  # No thread would run.
         _waiters[waiter] = query
         try:
@@ -137,7 +139,9 @@ def _run(query: object, resolve: Callable[[], list[Address]]) -> None:
     try:
         answer = resolve()
     except Exception as error:
-        answer = copy(error) if isinstance(error, OSError) else OSError(str(error))
+        # The class of a wrapper's error may not survive a copy.
+        kind = next((k for k in (socket.gaierror, TimeoutError) if isinstance(error, k)), OSError)
+        answer = kind(*error.args) if isinstance(error, OSError) else OSError(str(error))
     finally:
         del _running[resolve]
     is_temporary = isinstance(answer, socket.gaierror) and answer.errno == socket.EAI_AGAIN

@@ -173,6 +173,42 @@ with contextlib.suppress(AdminError):
 """)
 
 
+def test_no_call_waits_for_the_greenlet_of_an_idle_thread():
+    run_program("""
+from gevent import get_hub, monkey, sleep
+monkey.patch_all()
+import queue, socket
+from raftwire._transport import _socket
+
+def ask():
+    answers = queue.Queue()
+    _socket.look_up("slow.test", 1, answers.put)
+    sleep(0)
+    return answers
+
+delays = [0, 1000]
+socket.getaddrinfo = lambda *_, **__: sleep(delays.pop()) or []
+_socket._RUNNING_MAX = 1
+get_hub().threadpool.apply(ask)
+assert ask().get() == []
+""")
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_the_error_of_a_wrapped_resolver_is_reported(kind, monkeypatch):
+    class BlockedError(OSError):
+        def __init__(self, *, host):
+            super().__init__(f"{host} is blocked")
+
+    def refuse(host, *_, **__):
+        raise BlockedError(host=host)
+
+    monkeypatch.setattr(socket, "getaddrinfo", refuse)
+    client = kind("http://gone.test:1")
+    with pytest.raises(AdminError, match="is blocked"):
+        client.status() if kind is Client else asyncio.run(client.status())
+
+
 def test_a_name_is_resolved_where_no_thread_can_start(monkeypatch):
     def refuse(*_):
         raise RuntimeError("can't create new thread at interpreter shutdown")
