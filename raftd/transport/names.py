@@ -11,7 +11,7 @@ from copy import copy
 from typing import Final
 from weakref import WeakValueDictionary
 
-from raftwire._transport._socket import Resolved, look_up
+from raftwire._transport._socket import Resolved, is_temporary, look_up
 
 _KEPT_SECONDS: Final = 30.0
 """How long an answer stands in for later ones."""
@@ -27,7 +27,8 @@ async def resolve(host: str, seconds: float) -> list[str]:
         return [host]
     loop = asyncio.get_running_loop()
     name = _names.setdefault((id(loop), host), _Name(loop))
-    look_up(host, 0, name.deliver, yields=isinstance(loop, asyncio.SelectorEventLoop))
+    is_asyncio = isinstance(loop, asyncio.SelectorEventLoop)
+    look_up(host, 0, name.deliver, yields=is_asyncio)
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             await name.answered.wait()
@@ -35,8 +36,9 @@ async def resolve(host: str, seconds: float) -> list[str]:
         raise TimeoutError(f"host name not resolved within {seconds:g} s")
     if isinstance(name.answer, OSError):
         raise copy(name.answer)
+    found = (f"{one[0]}%{one[3]}" if any(one[3:]) else one[0] for _, one in name.answer)
     # uvloop keeps the zone of a link-local address only if it resolves the name itself.
-    return [*dict.fromkeys(host if any(one[3:]) else one[0] for _, one in name.answer)]
+    return [*dict.fromkeys(ip if is_asyncio or "%" not in ip else host for ip in found)]
 
 
 class _Name:
@@ -55,7 +57,10 @@ class _Name:
 
     def _keep(self, answer: Resolved) -> None:
         self.answered.set()
-        self.answer, self.answered = answer, asyncio.Event()
+        self.answered = asyncio.Event()
+        if is_temporary(answer) and isinstance(self.answer, list):
+            return
+        self.answer = answer
         if self._expiry is not None:
             self._expiry.cancel()
         self._expiry = self._loop.call_later(_KEPT_SECONDS, self._expire)

@@ -108,6 +108,11 @@ def withdraw(waiter: Waiter) -> None:
     _waiters.pop(waiter, None)
 
 
+def is_temporary(answer: Resolved) -> bool:
+    """Return whether the name servers have failed, which says nothing about the name."""
+    return isinstance(answer, socket.gaierror) and answer.errno == socket.EAI_AGAIN
+
+
 def _functions(*, yields: bool) -> tuple[Callable[..., Any], Callable[..., Any]]:
     """Return ``start_new_thread`` and ``getaddrinfo``: the originals, unless a greenlet can run.
 
@@ -144,8 +149,7 @@ def _run(query: object, resolve: Callable[[], list[Address]]) -> None:
         answer = kind(*error.args) if isinstance(error, OSError) else OSError(str(error))
     finally:
         del _running[resolve]
-    is_temporary = isinstance(answer, socket.gaierror) and answer.errno == socket.EAI_AGAIN
-    if is_temporary and max(_starts_of(query), default=now) > now:
+    if is_temporary(answer) and max(_starts_of(query), default=now) > now:
         return  # A later lookup may still succeed.
     for waiter, wanted in _waiters.copy().items():
         if wanted == query and _waiters.pop(waiter, None):

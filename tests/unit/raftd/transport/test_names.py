@@ -10,6 +10,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import uvloop
 
 from raftd.transport import names
 from raftd.transport.dial import Timeouts, dial, error_in_words
@@ -110,10 +111,26 @@ def test_a_lost_query_is_repeated(hosts):
     asyncio.run(hosts.ends_with(CONNECTED, "lost.test"))
 
 
-def test_a_link_local_address_is_left_to_the_loop(monkeypatch):
+@pytest.mark.parametrize("code", [socket.EAI_AGAIN, socket.EAI_NONAME])
+def test_addresses_outlast_a_failing_name_server_but_not_their_name(hosts, monkeypatch, code):
+    def fail(*_, **__):
+        raise socket.gaierror(code, "Failed")
+
+    async def attempts():
+        await names.resolve("peer.test", DEADLINE)
+        monkeypatch.setattr(socket, "getaddrinfo", fail)
+        with contextlib.suppress(socket.gaierror):
+            return await names.resolve("peer.test", DEADLINE)
+
+    assert asyncio.run(attempts()) == ([LISTENS] if code == socket.EAI_AGAIN else None)
+
+
+@pytest.mark.parametrize(("loop", "dialed"), [(asyncio, "fe80::1%1"), (uvloop, "peer.test")])
+def test_a_link_local_address_keeps_its_zone(monkeypatch, loop, dialed):
     found = [(socket.AF_INET6, 1, 0, "", (k, 0, 0, n)) for n, k in enumerate(["::1", "fe80::1"])]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
-    assert asyncio.run(names.resolve("peer.test", DEADLINE)) == ["::1", "peer.test"]
+    with asyncio.Runner(loop_factory=loop.new_event_loop) as runner:
+        assert runner.run(names.resolve("peer.test", DEADLINE)) == ["::1", dialed]
 
 
 def test_the_own_name_needs_no_thread_of_the_program(hosts):
