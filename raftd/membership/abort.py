@@ -114,7 +114,10 @@ class Abort:
                     return await self.as_leader(request, deadline)
         before = require_joint(request, node.raft.prs.to_conf_state())
         with self._planned.holding():
-            await win_for_rollback(node, before.voters_outgoing, deadline)
+            await win_for_rollback(node, before, deadline)
+            if node.raft.prs.begin_index > before.config_index:
+                # This node lagged. The check and the answer must be those of the later change.
+                return await self.by_force(request, deadline)
             if not node.is_leader:
                 raise self._leadership_lost()
             reply = self._outcomes.preview_end(request, before)

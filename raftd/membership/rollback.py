@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 from raft import ConfChangeError, ConfChangeReason, majority
+from raft.eraftpb import ConfState
 from raftd.consensus.health import election_waits, keep_longer_logs
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.tolerance import INCOMPLETE
@@ -55,14 +56,14 @@ def _best_first(node: RaftLoop, candidates: list[int], voters: int) -> list[int]
     return order
 
 
-async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float) -> None:
-    """Campaign until there is a leader, or the change has ended; AdminError if there is none."""
+async def win_for_rollback(node: RaftLoop, joint: ConfState, deadline: float) -> None:
+    """Campaign until there is a leader, or ``joint`` has ended; AdminError if there is none."""
     await _require_no_longer_log(node, deadline)
     loop, raft = asyncio.get_running_loop(), node.raft
     give_up = min(deadline, loop.time() + _CAMPAIGN_ELECTIONS * node.election_timeout)
 
     def decided() -> bool:
-        has_ended = node.cluster.outside or not raft.prs.is_in_membership_change()
+        has_ended = node.cluster.outside or raft.prs.config_index != joint.config_index
         return bool(node.cluster.leader) or has_ended
 
     while not decided():
@@ -82,7 +83,7 @@ async def win_for_rollback(node: RaftLoop, old: Collection[int], deadline: float
         if loop.time() >= give_up or node.lost_entries.has_longer_rival():
             if raft.campaigns_for_rollback:
                 node.step_down()  # Or late votes would roll back after this refusal.
-            raise _not_elected(node, old)
+            raise _not_elected(node, joint.voters_outgoing)
 
 
 async def win_before_begin(node: RaftLoop, deadline: float) -> bool:

@@ -187,3 +187,30 @@ def test_an_abort_ends_a_repeated_begin_that_corrects_an_address(cluster, forced
     assert run.wait(30_000.0, answer.has_come)
     assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.NOT_APPLIED)
     assert log.last_index() == last
+
+
+@pytest.mark.parametrize("condition", [None, "expect_config", "repeats_after"])
+def test_a_campaign_that_outlasts_its_change_is_checked_again(cluster, condition):
+    run = cluster()
+    raft = run.world.nodes[2].raft
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3, 4], addrs={4: "host4"})
+    _until_applied(run, 2)
+    named, applied = {condition: raft.prs.config_index} if condition else {}, raft.raft_log.applied
+    raft.raft_log.applied_index_upper_bound = lambda: applied
+    done(run, 1, kind=Change.ABORT)
+    later = done(run, 1, kind=Change.BEGIN, voters=[1, 4], unsafe=True).index
+    assert run.wait(1000.0, lambda: raft.raft_log.committed >= later)
+    run.kill(1)
+    run.kill(4)
+    assert run.wait(5000.0, lambda: not raft.leader_id)
+    request = Change(kind=Change.ABORT, campaign=True, **named)
+    answer = ask(run.world, 2, 20.0, member_change=request)
+    assert not run.wait(100.0, answer.has_come)
+    del raft.raft_log.applied_index_upper_bound
+    run.world.perform(2, lambda node: node.engine.schedule())
+    assert run.wait(20_000.0, answer.has_come)
+    if condition:
+        assert answer.error.code in (Code.PRECONDITION, Code.CANCELLED)
+        assert not run.wait(3000.0, lambda: raft.prs.config_index != later)
+    else:
+        assert answer.response.member_change.after.index > later
