@@ -175,16 +175,17 @@ class LostEntries:
     def _named_growth(self) -> _Place | None:
         """Return the committed entry of the record if this incomplete log has it, or has lost it.
 
-        A new voter may lack its commit even after this node has learned that again.
+        A new voter may lack its commit even after this node has learned that again. After a
+        compaction the last compacted entry stands for it: every longer log has that one too.
         """
         log, growth = self._raft.raft_log, self._growth
         if self._enough is None or growth is None:
             return None
         place = _Place(growth.committed_term, growth.committed_entry)
+        if place.number < log.first_index():
+            return self._place(log.first_index() - 1)
         is_lost = self._place(log.last_index()) < place
-        # If it is compacted, a later entry of its term proves that it was not replaced.
-        index = max(place.number, log.first_index() - 1)
-        return place if is_lost or log.match_term(index, place.term) else None
+        return place if is_lost or log.match_term(place.number, place.term) else None
 
     def _lost_voters(self) -> list[int]:
         """Return the voters of a recorded entry that this incomplete log does not reach."""
@@ -203,6 +204,8 @@ class LostEntries:
         last = _Place(report.last_term, report.last_index)
         if not (self._growth and growth and end < growth <= last):
             return end
+        if end.number >= self._growth.committed_entry:
+            return end  # It knows of the growth, and lacks only the commit of compacted entries.
         if last.term > growth.term and self._place(self._raft.raft_log.last_index()) < growth:
             return end  # That term may have replaced the entry.
         # A voter can be elected once it has heard of the commit.

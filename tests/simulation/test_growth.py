@@ -8,6 +8,7 @@ from raft.eraftpb import MsgAppendResponse, MsgHeartbeatResponse
 from raftd.membership.status import phase_of
 from raftd.storage.growth import Growth, save_growth
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from raftwire.proto.peer_pb2 import LogReport
 from tests.simulation import test_combined
 from tests.simulation.combined.growth import CHANGES, SIZES, Schedule, cases, check, schedules
 from tests.simulation.test_combined import START, append_growth, ask_for_growth, done, lose_sector
@@ -86,16 +87,20 @@ def test_a_lagging_voter_does_not_show_its_addition_as_aborted(cluster):
     assert (phase_of(new.engine, new.planned), new.raft.promotable()) == ("leaving", True)
 
 
-@pytest.mark.parametrize("is_replaced", [False, True])
-def test_a_compacted_growth_is_named_unless_it_was_replaced(cluster, is_replaced):
+@pytest.mark.parametrize("since", ["nothing", "election", "replaced"])
+def test_the_last_compacted_entry_stands_for_a_compacted_growth(cluster, since):
     run = cluster(1)
     first = run.world.nodes[1]
     ask_for_growth(run, "BEGIN", 2)
     assert run.wait(5000.0, first.raft.is_in_membership_change)
     begin = first.raft.prs.begin_index
-    if is_replaced:
+    term = first.raft.term
+    if since == "election":
+        run.world.perform(1, lambda node: node.engine.step_down())
+        assert run.wait(10_000.0, lambda: run.world.leader() and first.raft.term > term)
+    elif since == "replaced":
         # As if the operator had accepted the loss of an earlier leader's entry at that index.
-        place = first.raft.term - 1, begin
+        place = term - 1, begin
         save_growth(first.engine.lost_entries._kv, Growth(*place, [1, 2], *place))
     assert run.serves(5000.0)
     run.world.operate(1, "compact", 0)
@@ -105,7 +110,12 @@ def test_a_compacted_growth_is_named_unless_it_was_replaced(cluster, is_replaced
     run.kill(2)
     lose_sector(run, 1)
     run.world.start(1)
-    assert first.raft.raft_log.first_index() > begin + 1
-    report = first.engine.lost_entries.report()
-    assert report.incomplete
-    assert report.growth_index == (0 if is_replaced else begin)
+    log, lost = first.raft.raft_log, first.engine.lost_entries
+    compacted, report = log.first_index() - 1, lost.report()
+    assert compacted > begin
+    assert (report.growth_term, report.growth_index) == (log.term(compacted), compacted)
+    # A peer's uncommitted entries count only while it cannot know that it votes.
+    last = {"last_term": log.last_term(), "last_index": log.last_index() + 1}
+    for committed, longer in (begin - 1, [2]), (begin, []):
+        lost.heard(2, LogReport(term=term, index=committed, **last))
+        assert lost.longer_logs() == longer
