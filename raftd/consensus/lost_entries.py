@@ -287,7 +287,9 @@ class LostEntries:
         end = self._place(log.last_index() if self._is_electable() else log.committed)
         ends = self._context.unapplied("ROLLBACK")
         rollback = self._place(ends[-1]) if ends else _Place(0, 0)
-        if ends and len(self._raft.prs.configuration.voters) == 1:
+        # Unapplied changes before its Begin may have left a single old voter.
+        may_have_shrunk = len(self._raft.membership_log) > 2
+        if ends and (may_have_shrunk or len(self._raft.prs.configuration.voters) == 1):
             end = max(end, self._acknowledged_before(rollback))
         growth = self._named_growth() or _Place(0, 0)
         config = self._raft.prs.to_conf_state()

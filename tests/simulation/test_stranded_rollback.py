@@ -215,6 +215,59 @@ class Story:
         assert run.wait(10_000.0, lambda: not any(node.marked for node in members))
 
 
+class LaggingStory(Story):
+    """Node 3 has not applied the demotion that left one old voter, until all nodes run again."""
+
+    def begin(self):
+        run = self.run
+        for node_id in self.new[1:] + self.learners:
+            done(run, 1, kind=Change.ADD_LEARNER, id=node_id, addr=f"host{node_id}")
+        assert run.wait(5000.0, lambda: self.nodes[3].applied == self.nodes[1].applied)
+        self.stop_applying()
+        done(run, 1, kind=Change.DEMOTE, id=2)
+        done(run, 1, kind=Change.BEGIN, unsafe=True, voters=self.voters, learners=self.learners)
+
+    def write(self):
+        """Keep the commit of the write from the followers, so that a successor inherits it."""
+        assert self.run.serves(5000.0)
+        leader = self.run.world.leader().raft
+        term, last = leader.term, leader.raft_log.last_index()
+        for node_id in self.new if self.case.author == "successor" else ():
+            raft = self.nodes[node_id].raft
+
+            def step(message, step=raft.step):
+                if message.term != term or message.commit <= last:
+                    step(message)
+
+            raft.step = step
+        super().write()
+
+    def stop_applying(self):
+        applied = self.nodes[3].applied
+        self.nodes[3].raft.raft_log.applied_index_upper_bound = lambda: applied
+
+    def play(self):
+        run = self.run
+        self.begin()
+        holder = self.strand()
+        self.cut_all()
+        if self.case.author != "successor":
+            self.damage_old_voter()
+        run.mend_all(but=self.unused | {holder})
+        self.stop_applying()
+        assert self.nodes[3].raft.prs.configuration.voters == {1, 2}
+        run.serves(6000.0)
+        del self.nodes[3].raft.raft_log.applied_index_upper_bound
+        run.world.perform(3, lambda node: node.engine.schedule())
+        run.mend_all(but=self.unused)
+        assert run.serves(20_000.0)
+
+
+def test_a_write_survives_on_a_holder_that_still_counts_two_old_voters(cluster):
+    case = Case("successor", "write", "123", "learners", "all", "intact", "holder_last")
+    LaggingStory(cluster(2), case).play()
+
+
 def test_an_overruled_rollback_does_not_hide_the_reports_of_a_later_one(cluster):
     case = Case("repeated", "intact", "234", "forced", "one", "intact", "holder_first")
     Story(cluster(1), case).play()
