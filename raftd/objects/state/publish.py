@@ -290,6 +290,7 @@ class _Update:
         self._state = state
         self._steps: list[tuple[Any, ...]] = []  # Each a built-in function and its arguments.
         self._values: dict[tuple[int, str], tuple[Any, ...]] = {}  # What `_set` was given.
+        self._replaced: list[Any] = []  # Their finalizers must not run between the steps.
 
     def run(self) -> None:
         """Run the steps without any Python code between them, so that no other thread runs."""
@@ -297,9 +298,10 @@ class _Update:
 
     def _set(self, instance: Stateful, name: str, *value: Any) -> None:
         """Assign an attribute; remove it if no value is given."""
+        self._replaced += (before := self._value(instance, name))
         if value:
             self._steps.append(assignment(instance, name, *value))
-        elif self._value(instance, name):
+        elif before:
             self._steps.append(removal(instance, name))
         self._values[id(instance), name] = value
 
@@ -310,7 +312,10 @@ class _Update:
         values = (
             attributes_of(instance) if name in layout(type(instance)).slots else dict_of(instance)
         )
-        return (values[name],) if name in values else ()
+        try:
+            return (values[name],)  # In one step, since a setter may delete it.
+        except KeyError:
+            return ()
 
     def prune(self, path: str) -> None:
         """Forget the tables and objects at and below ``path`` that no row leads to."""

@@ -156,19 +156,19 @@ class ObjectTransaction:
                     self.borrow(instance, name)
             for name in private.class_values(kind):
                 if name not in values:
-                    self._lend(instance, name, partial(self._class_value, path, name))
+                    self._lend(instance, name, partial(self._class_value, original, path, name))
         if len(values) > count and applying.features.ignores_caches:
             # Their order in the program's object depends on this member's reads and restarts.
             for name in sorted(list(values)[count:]):
                 values[name] = dict.pop(values, name)
         return instance
 
-    def _class_value(self, path: str, name: str) -> tuple[Any, ...]:
+    def _class_value(self, original: Stateful, path: str, name: str) -> tuple[Any, ...]:
         """Return a value of the class, or the copy that a reset has just put in its place."""
         found: tuple[Any, ...] = ()
         if is_private(name) and self.state.row_of(path, name) is None:
-            found = self._own_value(path, name)
-        return found or (getattr(type(self.state.objects[path]), name),)
+            found = self._own_value(original, path, name)
+        return found or (getattr(type(original), name),)
 
     def borrow(self, instance: Stateful, name: str) -> None:
         """Give a working copy a private attribute of the program's object, if it has that."""
@@ -176,7 +176,8 @@ class ObjectTransaction:
         assert isinstance(scope, Scope)
         if not is_private(name) or self.row_of(scope.path, name) is not None:
             return
-        own = partial(self._own_value, scope.path, name)
+        # A setter may still use this after the commit has removed the object.
+        own = partial(self._own_value, self.state.objects[scope.path], scope.path, name)
         if name in layout(type(instance)).local:
             for value in own():
                 assign(instance, name, value)
@@ -187,9 +188,8 @@ class ObjectTransaction:
         elif not (name in scope.borrowed or name in scope.assigned):
             self._lend(instance, name, own)
 
-    def _own_value(self, path: str, name: str) -> tuple[Any, ...]:
+    def _own_value(self, original: Stateful, path: str, name: str) -> tuple[Any, ...]:
         """Return the value, or none, that the program's object has for a call."""
-        original = self.state.objects[path]
         if name not in (own := attributes_of(original)):
             return ()
         if name in layout(type(original)).caches and not caches.is_lent(
