@@ -136,14 +136,17 @@ class Key:
 
 
 NAMES = "_small _slot _default _alias _box _large _ordered _of_class of_class".split()  # noqa: SIM905
-STEPS = "look add add inner remove refer assign swap delete".split()  # noqa: SIM905
+STEPS = "look add add inner remove refer assign equal derive swap delete".split()  # noqa: SIM905
 
 
-def _change(root, name, steps, lock, part):
+def _change(root, steps, lock, part):
     with lock, suppress(AttributeError, LookupError, TypeError):  # An earlier step has removed it.
-        for number, step in enumerate(steps):
+        for number, (name, step) in enumerate(steps):
             if step in ("assign", "delete") and name[0] == "_":
                 setattr(part, name, {0: [1]}) if step == "assign" else delattr(part, name)
+                continue
+            if step == "equal" and name[0] == "_":
+                setattr(part, name, {0: [0]})
                 continue
             value = getattr(part, name)
             items = value if isinstance(value, dict) else value.items
@@ -153,6 +156,8 @@ def _change(root, name, steps, lock, part):
                 items[0].append(1)
             elif step == "remove":
                 del items[0]
+            elif step == "derive" and name[0] == "_":
+                setattr(part, name, {0: items[0], 1: 1})
             elif step == "swap" and name[0] == "_":
                 setattr(part, name, {})
                 setattr(part, name, value)
@@ -165,22 +170,21 @@ def interleave(member, seed, kinds, holder):
     state, part = node.machine.state, node.root.part
     state.lock, state.trace_lock = TurnLock(turns), TurnLock(turns)
     name = "_box" if holder else numbers.choice(NAMES)
-    call = partial(node.call, "part.seen", name.replace("_alias", "_other"), holder == "method")
-    expected = call()
+    names = [name, "_other"] if name == "_alias" else [name]
+    expected = {each: node.call("part.seen", each, False) for each in names}
     # The manual names these among the changes that stay visible.
     is_excluded = {"delete": name == "_of_class", "swap": kinds == "read setter"}
     allowed = [step for step in STEPS if not is_excluded.get(step)]
 
-    def calls():
-        for _ in range(3):
-            assert call() == expected, (seed, name)
+    def calls(used):
+        for each in used:
+            assert node.call("part.seen", each, holder == "method") == expected[each], (seed, each)
 
     def uses(kind):
         for _ in range(4):
-            steps = numbers.choices(allowed, k=numbers.randint(1, 3))
-            change = partial(
-                _change, node.root, name, steps, lock if holder == kind else nullcontext()
-            )
+            count = numbers.randint(1, 3)
+            steps = [(numbers.choice(names), numbers.choice(allowed)) for _ in range(count)]
+            change = partial(_change, node.root, steps, lock if holder == kind else nullcontext())
             if kind == "setter":
                 part.run = change
             elif (chance := numbers.random()) < 0.4:
@@ -191,8 +195,9 @@ def interleave(member, seed, kinds, holder):
                 with state.lock:
                     empty_caches(state)
 
-    turns.run(calls, *(partial(uses, kind) for kind in kinds.split()))
-    assert call() == expected, (seed, name)
+    jobs = [partial(uses, kind) for kind in kinds.split()]
+    turns.run(partial(calls, numbers.choices(names, k=3)), *jobs)
+    calls(names)
 
 
 @pytest.fixture(autouse=True)

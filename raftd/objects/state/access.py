@@ -7,7 +7,6 @@ private attribute is hidden from calls, and from linearizable reads unless the p
 too, or the read has also changed something that cannot be hidden.
 """
 
-import inspect
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -33,12 +32,13 @@ from raftd.objects.state.base import (
     dict_of,
     in_call,
     is_held,
+    is_plain_attribute,
     is_private,
     is_read_by_its_node,
     layout,
     of_class,
 )
-from raftd.objects.state.equality import are_equal
+from raftd.objects.state.equality import are_equal, is_it
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.ties import Ties, serves_process
 from raftd.objects.state.unsaved import Unsaved, outline
@@ -78,6 +78,7 @@ class Watch:
         "_getters",
         "_groups",
         "_hidden",
+        "_inherited",
         "_is_ending",
         "_is_fresh",
         "_outer",
@@ -102,8 +103,8 @@ class Watch:
         self._visits: dict[Attribute, Visit] = {}
         self._ties: Ties | None = None
         self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it has assigned to the others.
-        # For the attributes with aliases: the former values of all of them.
-        self._groups: dict[Attribute, dict[tuple[State, Attribute], Saved]] = {}
+        self._inherited: dict[Attribute, Stateful] = {}  # See `_hand_over`.
+        self._groups: dict[Attribute, aliases.Group] = {}
 
     def __enter__(self) -> None:
         self._outer = outer = _current.watch
@@ -134,10 +135,10 @@ class Watch:
 
     def former(self, key: Attribute, value: Any) -> Any:
         """Return a value without the changes that this read is making in it meanwhile."""
-        if (visit := self._visits.get(key)) is not None and visit.value is value:
-            return visit.former()
-        saved = self._groups.get(key, {}).get((self._state, key))
-        return value if saved is None else saved.copy
+        if key in self._groups:  # First: the visit may follow a change through an alias.
+            return self._groups[key].saved[self._state, key].copy
+        visit = self._visits.get(key)
+        return visit.former() if visit and visit.value is value else value
 
     def _end(self) -> None:
         state = self._state
@@ -150,46 +151,28 @@ class Watch:
             for value in private.present(instance, key[1]) if key in state.untraced else ():
                 if (plain := unwrapped(value)) is not value:  # As after ``self._seen |= more``.
                     assign(instance, key[1], plain)
-        changed, hidden_visits = set(), {}
+        hidden_visits = {}
         for key, visit in self._visits.items():
             if visit.is_costly and key in self._used:
                 advice.give(advice.warn_of_cost, state, *key)
-            if not (paths := visit.end()):
-                continue
-            changed.add(key)
+            paths, before = visit.end(), state.untraced.get(key)
             if state.row_of(*key) is not None:
-                state.handed_out.add(key)
-            elif key in self._used:
-                # A setter may have saved it since, and changed parts that the visit has not saved.
-                if any(each is visit.value for each in state.untraced.get(key, (visit.value,))):
+                if paths:
+                    state.handed_out.add(key)
+            elif key in self._used and (paths or before):
+                # A new value may share parts with it. A setter's copy is more complete than ours.
+                after = private.present(self._used[key], key[1])
+                is_intact = not paths and is_it(after, visit.value)
+                if not is_intact and (before is None or is_it(before, visit.value)):
                     state.untraced[key] = (visit.former(),)
-                # Another thread has dropped the aids if it has fetched the attribute meanwhile.
-                is_shared = state.read_aids.pop(key, None) is not visit.aids
-                state.traces[key] = Trace(visit.value, paths[:LARGE_ITEMS], is_shared=is_shared)
-            elif key in state.untraced:
+                if paths:
+                    # Another thread has dropped the aids if it has fetched the attribute meanwhile.
+                    is_shared = state.read_aids.pop(key, None) is not visit.aids
+                    state.traces[key] = Trace(visit.value, paths[:LARGE_ITEMS], is_shared=is_shared)
+            elif paths and before:
                 hidden_visits[key] = visit
         for key, instance in self._used.items():
-            if (before := state.untraced.get(key)) is None:
-                continue
-            after = private.present(instance, key[1])
-            if (is_same := are_equal(before, after)) or serves_process(state, before, after):
-                if not is_same:
-                    self.ties.note_visible(key)
-                if not (is_same and (self._hand_over(instance, key) or _covers(instance, key[1]))):
-                    state.untraced.pop(key, None)
-                changed.discard(key)
-            elif self._setter:
-                changed.add(key)
-                advice.give(advice.warn_of_setter, state, key[0], self._setter, key[1])
-            else:
-                advice.give(advice.warn_of_read, state, *key)
-        for key in changed.intersection(self._groups):
-            for (holder, alias), saved in self._groups[key].items():
-                holder.untraced[alias] = (saved.copy,)
-                self._note_author(holder, alias)
-                holder.traces[alias] = state.traces.get(key)
-                holder.read_aids.pop(alias, None)
-                holder.aliases.pop(alias, None)
+            self._compare(instance, key)
         if (self._ties or len(self._seen) > 1) and not self._setter:
             ties = self._ties if state.unhidden.isdisjoint(self._seen) else self.ties
             is_tied = ties is not None and ties.find(self._seen.union(self._groups))
@@ -199,13 +182,47 @@ class Watch:
             if ties:
                 ties.reveal()
         for key, visit in hidden_visits.items():
-            state.untraced[key] = (visit.undo(),)
+            if is_it(state.untraced.get(key, ()), visit.value):
+                state.untraced[key] = (visit.undo(),)
+            if key in self._groups:
+                self._groups[key].set_aside(state, key)
+        for key, instance in self._inherited.items():
+            self._compare(instance, key)
+
+    def _compare(self, instance: Stateful, key: Attribute) -> None:
+        """Drop the former value of an attribute, unless calls need it."""
+        state, group = self._state, self._groups.get(key)
+        if (before := state.untraced.get(key)) is None:
+            if group and self._setter:  # A call has reset it, but not its aliases.
+                group.set_aside(state, key)
+            return
+        if before and (group or len(state.watches) > 1):  # Else no read is changing it.
+            before = (state.former(key, before[0]),)
+        after = private.present(instance, key[1])
+        if are_equal(before, after):
+            if group is None or group.is_intact(state, key):
+                if not (self._hand_over(instance, key) or private.is_covered(instance, key[1])):
+                    state.untraced.pop(key, None)
+                return
+        elif serves_process(state, before, after):
+            self.ties.note_visible(key)
+            state.untraced.pop(key, None)
+            return
+        elif self._setter:
+            advice.give(advice.warn_of_setter, state, key[0], self._setter, key[1])
+        else:
+            advice.give(advice.warn_of_read, state, *key)
+        if group:
+            group.set_aside(state, key)
 
     def _hand_over(self, instance: Stateful, key: Attribute) -> bool:
         """Leave the comparison to a read or setter that may still change it; return whether."""
         for other in list(self._state.watches):
             if key in other._seen and not other._is_ending:
-                other._use(instance, key)
+                # A linearizable read goes on with the former value, which has its own changes.
+                (other._inherited if other._hides(key) else other._used)[key] = instance
+                other._note_author(key)
+                other._save_aliases(key)
                 return True
         return False
 
@@ -224,18 +241,11 @@ class Watch:
             publish.reset(state, set(filter(self._hides, others - state.from_setters)), left)
 
     def _save_aliases(self, key: Attribute) -> None:
-        if key in self._groups or key not in self._state.aliases:
-            return
-        group = self._groups[key] = {}
-        for (holder, alias), found in aliases.group_of(self._state, key).items():
-            value = holder.former(alias, found)
-            aids = holder.read_aids.setdefault(alias, Aids())
-            saved = aids.for_aliases
-            if saved is None or not (is_large(value) or saved.matches(value, often=True)):
-                saved = aids.for_aliases = Saved(value)
-            group[holder, alias] = saved
-            if holder is self._state:
-                self._groups[alias] = group
+        state = self._state
+        if key in state.aliases and key not in self._groups:
+            running = (each._groups[key] for each in list(state.watches) if key in each._groups)
+            group = next(running, None) or aliases.Group(state, key)
+            self._groups |= {alias: group for holder, alias in group.saved if holder is state}
 
     def get(self, instance: Stateful, key: Attribute, fetch: _Fetch) -> Any:
         """Return a private attribute that is not stored."""
@@ -253,14 +263,15 @@ class Watch:
             # An assignment by the program removes the former value without this lock.
             if self._hides(key) and (before := state.untraced.get(key)) is not None:
                 if (found := self._hidden.get(key, before)) and key not in self._hidden:
-                    found = (self.visit(key, found[0]),)
+                    visit = self._visits.get(key)  # A setter may have saved another copy since.
+                    found = (self.visit(key, visit.value if visit else found[0]),)
                 fetch = of_class
             elif found := private.present(instance, key[1]):
                 found = (self._lend(instance, key, fetch(instance, key[1])),)
             elif key in state.untraced:  # A call may put it back before a setter has looked.
                 fetch = of_class
             if state.claims:
-                claims.serve(state, key, self._groups.get(key, ()))
+                claims.serve(state, key, self._groups[key].saved if key in self._groups else ())
         return found[0] if found else fetch(instance, key[1])
 
     def get_cached(self, instance: Stateful, key: Attribute, fetch: _Fetch) -> Any:
@@ -284,7 +295,8 @@ class Watch:
         if not can_change(value):
             return value
         if (before := state.untraced.get(key)) is not None:
-            if before and before[0] is value:  # An assignment has set it aside without a copy.
+            if is_it(before, value):  # An assignment has set it aside without a copy.
+                self._use(instance, key)
                 state.untraced[key] = (Saved(state.former(key, value)).copy,)
             return value
         if type(value) is tuple and state.read_aids.setdefault(key, Aids()).is_constant(value):
@@ -340,7 +352,7 @@ class Watch:
                 self._state.untraced[key] = before
                 self._use(instance, key)
             claims.serve(self._state, key)
-            if self._setter and _is_plain(type(instance), key[1]):
+            if self._setter and is_plain_attribute(type(instance), key[1]):
                 # At once, or a call could reset the attribute first, and later ones would see it.
                 _change(instance, key[1], *value)
                 return True
@@ -348,10 +360,10 @@ class Watch:
 
     def _use(self, instance: Stateful, key: Attribute) -> None:
         self._used[key] = instance
-        self._note_author(self._state, key)
+        self._note_author(key)
 
-    def _note_author(self, state: State, key: Attribute) -> None:
-        (state.from_setters.add if self._setter else state.from_setters.discard)(key)
+    def _note_author(self, key: Attribute) -> None:
+        (self._state.from_setters.add if self._setter else self._state.from_setters.discard)(key)
 
     def _hides(self, key: Attribute) -> bool:
         if key not in self._state.untraced or key in self._used:
@@ -405,20 +417,6 @@ def run_watched(state: State, read: Callable[[], Any]) -> Any:
             if not [visit for visit in visits if visit.withdraw_outdated()]:
                 raise
         return read()
-
-
-def _covers(instance: Stateful, name: str) -> bool:
-    """Return whether a reset has covered a public value of the class, which calls must not get."""
-    kind: type = type(instance)
-    return not is_private(name) and name in private.class_values(kind) and name in dict_of(instance)
-
-
-def _is_plain(kind: type, name: object) -> bool:
-    """Return whether an attribute is assigned and deleted without any code of the program."""
-    if not isinstance(name, str):  # Only ``vars`` can assign such a key.
-        return False
-    member = inspect.getattr_static(kind, name, None)
-    return name in layout(kind).slots or not inspect.isdatadescriptor(member)
 
 
 def _change(instance: Stateful, name: str, *value: Any) -> None:
@@ -586,7 +584,11 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         if _assign_in_call(BUILT_IN[PLAIN_OBJECT], instance, name, *value):
             return True
         _note_use_by_callback(instance, state, (path, name), *value)
-    if name[0] == "_" and is_read_by_its_node(instance) and _is_plain(type(instance), name):
+    if (
+        name[0] == "_"
+        and is_read_by_its_node(instance)
+        and is_plain_attribute(type(instance), name)
+    ):
         # It may be a cache, which calls must reset, or a value for the program; so both get it.
         if not intercept(hosted := behind_proxy(instance), name, *value):
             with suppress(AttributeError):
@@ -599,7 +601,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
             watch._see((path, name))
             state.read_aids.setdefault((path, name), Aids()).is_assigned = True
         # First, or a linearizable read could clear the mark, and later ones would see the change.
-        if is_plain := _is_plain(type(instance), name):
+        if is_plain := is_plain_attribute(type(instance), name):
             _change(instance, name, *value)
         state.handed_out.add((path, name))
         return is_plain

@@ -10,7 +10,9 @@ from typing import Any, Final, NamedTuple
 
 from raftd.objects.state import private
 from raftd.objects.state.base import attributes_of, layout
+from raftd.objects.state.equality import is_it
 from raftd.objects.state.state import Attribute, State
+from raftd.objects.state.visits import Aids, Saved, is_large
 
 
 class _Alias(NamedTuple):
@@ -75,3 +77,44 @@ def group_of(state: State, key: Attribute) -> dict[tuple[State, Attribute], Any]
         if (holder := reference()) and id(value := _value_for_calls(holder, other)) == identity:
             found[holder, other] = value
     return found if len(found) > 1 and (state, key) in found else {}
+
+
+class Group:
+    """An attribute and its aliases, for all reads and setters that are using any of them.
+
+    Attributes:
+        saved: Their former values. They never change, since a method may be copying one.
+    """
+
+    def __init__(self, state: State, key: Attribute) -> None:
+        self._is_set_aside = False
+        self._originals = group_of(state, key)
+        self.saved: dict[tuple[State, Attribute], Saved] = {}
+        for (holder, alias), original in self._originals.items():
+            value = holder.former(alias, original)
+            aids = holder.read_aids.setdefault(alias, Aids())
+            saved = aids.for_aliases
+            if saved is None or not (is_large(value) or saved.matches(value, often=True)):
+                saved = aids.for_aliases = Saved(value)
+            self.saved[holder, alias] = saved
+
+    def is_intact(self, state: State, key: Attribute) -> bool:
+        """Return whether an attribute has been neither replaced nor set aside."""
+        instance = state.objects.get(key[0])
+        found = () if instance is None else private.present(instance, key[1])
+        return not self._is_set_aside and is_it(found, self._originals[state, key])
+
+    def set_aside(self, state: State, changed: Attribute) -> None:
+        """Let calls get the former values, since one of the attributes may have changed."""
+        if self._is_set_aside:
+            return
+        is_setters = changed in state.from_setters
+        for (holder, alias), saved in self.saved.items():
+            # Otherwise a call or the program has given it another value.
+            if alias in holder.untraced or self.is_intact(holder, alias):
+                holder.untraced[alias] = (Saved(saved.copy).copy,)
+                (holder.from_setters.add if is_setters else holder.from_setters.discard)(alias)
+                holder.traces[alias] = state.traces.get(changed)
+            holder.read_aids.pop(alias, None)
+            holder.aliases.pop(alias, None)
+        self._is_set_aside = True

@@ -1,5 +1,6 @@
 """Access to the attributes and methods of a replicated object, for the other modules."""
 
+import inspect
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -238,6 +239,14 @@ def of_class(instance: Stateful, name: str) -> Any:
 def is_private(name: object) -> bool:
     """Return whether a name begins with ``_``; a key of ``vars`` may be empty, or no string."""
     return isinstance(name, str) and name[:1] == "_"
+
+
+def is_plain_attribute(kind: type, name: object) -> bool:
+    """Return whether an attribute is assigned and deleted without any code of the program."""
+    if not isinstance(name, str):  # Only ``vars`` can assign such a key.
+        return False
+    member = inspect.getattr_static(kind, name, None)
+    return name in layout(kind).slots or not inspect.isdatadescriptor(member)
 
 
 def assignment(instance: Stateful, name: str, value: Any) -> tuple[Any, ...]:

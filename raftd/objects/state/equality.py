@@ -53,6 +53,11 @@ def _are_equal(one: Any, other: Any) -> bool:
     return bool(one == other) and (not has_parts or fingerprint(one) == fingerprint(other))
 
 
+def is_it(found: tuple[Any, ...], value: Any) -> bool:
+    """Return whether a value, or none, is this very object."""
+    return bool(found) and found[0] is value
+
+
 def fingerprint(value: Any) -> Any:
     return Fingerprint(value, lambda _: True).parts
 

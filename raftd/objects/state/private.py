@@ -182,6 +182,12 @@ def present(instance: Stateful, name: str) -> tuple[Any, ...]:
         return (getattr(kind, name),) if name in class_values(kind) else ()
 
 
+def is_covered(instance: Stateful, name: str) -> bool:
+    """Return whether a reset has covered a public value of the class, which calls must not get."""
+    kind: type = type(instance)
+    return not is_private(name) and name in class_values(kind) and name in dict_of(instance)
+
+
 def note_initial_private(state: State) -> None:
     """Note the private attributes of nested objects that have not been noted yet."""
     for path in state.prototypes.keys() - state.initial_private.keys():
@@ -634,7 +640,8 @@ class _Saver(_Copier):
         self, earlier: Mapping[int, tuple[Any, Any]], undone: Callable[[Any], Any]
     ) -> None:
         super().__init__("", lambda instance: instance, False)
-        self.has_objects = self._is_in_declared = False
+        self.classes: set[type] = set()
+        self._is_in_declared = False
         self._earlier, self._undone = earlier, undone
 
     def copy(self, value: Any) -> Any:
@@ -656,8 +663,8 @@ class _Saver(_Copier):
         outer = self._is_in_declared
         if not (outer or is_watched(type(value))):
             return value
-        is_container = type(value) in _COLLECTIONS
-        self.has_objects |= not is_container
+        if type(value) not in _COLLECTIONS:
+            self.classes.add(type(value))
         self._is_in_declared = outer or type(value) in classes.BY_TYPE  # Hooks may store any part.
         kind: Any = type(value)
         try:
@@ -672,8 +679,8 @@ class _Saver(_Copier):
 
 def save(
     value: Any, copies: dict[int, tuple[Any, Any]], undone: Callable[[Any], Any]
-) -> tuple[Any, bool]:
-    """Return a copy of the containers and declared classes, and whether it has copied an instance.
+) -> tuple[Any, set[type]]:
+    """Return a copy of the containers and declared classes, and the classes of its instances.
 
     Args:
         copies: By id, the parts that have a copy already, with that copy; it gets the new ones.
@@ -682,4 +689,4 @@ def save(
     saver = _Saver(copies, undone)
     result = saver.copy(value)
     copies.update(saver._done)
-    return result, saver.has_objects
+    return result, saver.classes

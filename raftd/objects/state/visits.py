@@ -19,6 +19,7 @@ from raftd.objects.format.namespaces import defined_in
 from raftd.objects.state.census import Census
 from raftd.objects.state.containers import shallow_copy
 from raftd.objects.state.equality import are_equal, fingerprint
+from raftd.objects.state.identities import rejoin_keys
 from raftd.objects.state.private import is_watched, mutable_parts, repeated_parts, save
 from raftd.objects.state.unsaved import Unsaved
 
@@ -63,7 +64,7 @@ class _Past:
     def __init__(self) -> None:
         self.copies: dict[int, tuple[Any, Any]] = {}
         self.items: dict[int, tuple[Any, dict[Any, Any]]] = {}  # A container, and replaced items.
-        self.has_objects = False
+        self.classes: frozenset[type] = frozenset()  # Of the instances among the copies.
 
     def save(self, value: Any) -> Any:
         """Return a copy of a part as it was."""
@@ -76,9 +77,9 @@ class _Past:
                     _set_item(type(part), former, key, item)
             return done.get(id(part), part)
 
-        made, has_objects = save(value, self.copies, undone)
-        self.has_objects |= has_objects
-        return made
+        made, classes = save(value, self.copies, undone)
+        self.classes |= classes
+        return rejoin_keys(made, self.copies, self.classes) if self.classes else made
 
 
 class Saved:
@@ -93,7 +94,7 @@ class Saved:
         if value is not _ABSENT:
             try:
                 past = past or _Past()
-                self.copy, has_objects = past.save(value), past.has_objects
+                self.copy, has_objects = past.save(value), bool(past.classes)
                 # An instance need not equal its copy, so it is compared with its own past.
                 self._fingerprint = fingerprint(value) if has_objects else None
                 self.is_costly = has_objects and _has_large_object(value)
