@@ -3,6 +3,7 @@
 Random seeds rarely reach these states, which last for one message or one flush. A `Schedule` is run
 once without a fault, to list its steps: the moments at which a disk changes. It is then repeated
 for each `Case`. The usual checkers judge it, and the cluster must serve again without a command.
+There are millions of cases, so a seed draws one schedule, and some of its cases.
 
 Usage: python -m tests.simulation.combined.growth --help
 """
@@ -14,7 +15,8 @@ import logging
 import random
 import sys
 from contextlib import closing, nullcontext
-from itertools import product
+from functools import cache
+from itertools import count, product
 from typing import NamedTuple
 from unittest.mock import patch
 
@@ -30,12 +32,14 @@ from tests.simulation.engine.swarm import draw
 SIZES = (1, 2, 3, 4)
 CHANGES = ("add", "add_two", "promote", "grow", "force", "force_two", "replace", "move", "abort")
 CHANGES += ("add_then_abort", "promote_then_abort")  # The abort is that of a second change.
-RESTARTS = ("slow", "absent", "torn", "running")
+RESTARTS = ("slow", "absent", "compacted", "torn", "running")
 """After the cut, the nodes with the newest log neither apply nor campaign at first; or they start
-late; or all logs are torn; or only the nodes that lose entries have stopped at all."""
+late; or both, after the others have compacted their logs; or all logs are torn; or only the nodes
+that lose entries have stopped at all."""
 
 _CHANGE_MS = 700.0
 _LATE_ELECTIONS = 3
+_CASES_PER_SEED = 4
 
 
 class Schedule(NamedTuple):
@@ -47,6 +51,8 @@ class Schedule(NamedTuple):
     others_hear: int | None = None
     new_hears: int | None = None  # The same for the first new voter.
     new_applies: int | None = None  # A backlog: it applies only so many entries of the change.
+    election: int | None = None  # At this step the leader steps down, and campaigns again.
+    slow_disks: tuple[int, ...] = ()  # A flush of these nodes takes several round trips.
 
 
 class Case(NamedTuple):
@@ -93,8 +99,12 @@ class _Run(CombinedRun):
         """Carry out the change, and yield at each step."""
         self._start_change()
         end, step = self.now + _CHANGE_MS, None
-        while self.wait(end - self.now, lambda last=step: self._step() != last):
+        for number in count():
+            if not self.wait(end - self.now, lambda last=step: self._step() != last):
+                return
             yield (step := self._step())
+            if number == self.schedule.election and self.world.nodes[1].raft.is_leader():
+                self.world.perform(1, _lead_again)
             self._act()
 
     def _show_moment(self):
@@ -132,6 +142,7 @@ class _Run(CombinedRun):
         assert self.wait(5000.0, lambda: leader.raft.membership_log)
         self._hears = dict.fromkeys(old[(len(old) + 1) // 2 :] or added[1:], schedule.others_hear)
         self._hears[new] = schedule.new_hears
+        self.slow.update(schedule.slow_disks)
         self._first = leader.raft.membership_log[0].index
         if schedule.new_applies is not None:
             _apply_up_to(self.world.nodes[new], self._first - 1 + schedule.new_applies)
@@ -152,9 +163,9 @@ class _Run(CombinedRun):
         if leader is None:
             return
         raft = leader.raft
-        phase = raft.prs.config_index, *(change.index for change in raft.membership_log)
+        phase = raft.term, raft.prs.config_index, *(change.index for change in raft.membership_log)
         # Two after the first entry, so that three logs can differ before it is committed.
-        writes = 2 if self._first in phase[1:] else 1
+        writes = 2 if self._first in phase[2:] else 1
         if self._written_for.count(phase) >= writes or raft.raft_log.unstable.entries:
             return
         self._written_for.append(phase)
@@ -197,8 +208,13 @@ class _Run(CombinedRun):
         nodes = self.world.nodes
         ends = {i: _Disk.of(node.disk.view).end for i, node in nodes.items()}
         newest = [i for i in nodes if ends[i] == max(ends.values())]
-        self.mend_all(but=newest if how == "absent" else ())
-        for node_id in newest if how == "slow" else ():
+        self.mend_all(but=newest if how in ("absent", "compacted") else ())
+        if how == "compacted":
+            self.wait(_LATE_ELECTIONS * self.election_ms, self.world.leader)
+            for node_id in sorted(nodes.keys() - {*newest}):
+                self.world.operate(node_id, "compact", 0)
+            self.mend_all()
+        for node_id in newest if how in ("slow", "compacted") else ():
             _apply_up_to(nodes[node_id], nodes[node_id].applied)
             nodes[node_id].raft.hup = lambda **_: False
         self.wait(_LATE_ELECTIONS * self.election_ms, self.world.leader)
@@ -209,18 +225,24 @@ class _Run(CombinedRun):
         self._calm()
 
 
+def _lead_again(node):
+    node.engine.step_down()
+    node.raft.hup(transfer=True)  # As after a transfer, the followers vote at once.
+
+
 def _apply_up_to(node, index):
     log = node.raft.raft_log
     bound = log.applied_index_upper_bound
     log.applied_index_upper_bound = lambda: min(bound(), index)
 
 
+@cache
 def schedules(voters, change):
     """Return the schedules of a change: each way in which its members can lag."""
     with closing(_Run(Schedule(voters, change))) as run:
         list(run.steps())
     counts = run.appends.pop(run.new), max(run.appends.values(), default=0)
-    new, others = ([None, *range(count)] for count in counts)
+    new, others = ([None, *range(each)] for each in counts)
     return [Schedule(voters, change, *lag) for lag in product(others, new, (None, 0, 1))]
 
 
@@ -263,27 +285,39 @@ def check(case):
     return has_lost
 
 
+def drawn(seed, sizes=SIZES, changes=CHANGES):
+    """Return the cases of a seed; if there are any, those in which a committed entry is lost."""
+    rng = random.Random(seed)
+    schedule = rng.choice(schedules(rng.choice(sizes), rng.choice(changes)))
+    # Early steps come before the first commit, so they are drawn more often.
+    election = rng.choice([None, int(60 ** rng.random()) - 1])
+    slow_disks = rng.choice([(), (1,), (1,), (2,), (schedule.voters + 1,)])
+    schedule = schedule._replace(election=election, slow_disks=slow_disks)
+    found = [*cases([schedule], only_commits=True)] or [*cases([schedule])]
+    return rng.sample(found, min(len(found), _CASES_PER_SEED))
+
+
 def main():
-    """Run the chosen cases, and print those that fail as arguments of `check`."""
+    """Run the cases of some seeds, and print those that fail as arguments of `check`."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--voters", type=int, nargs="+", default=SIZES)
     parser.add_argument("--changes", choices=CHANGES, nargs="+", default=CHANGES)
-    parser.add_argument("--sample", type=int, help="cases for each size and change; default: all")
-    parser.add_argument("--seed", type=int, default=0, help="chooses the sample")
+    parser.add_argument("--seeds", type=int, default=100)
+    parser.add_argument("--start", type=int, default=0, help="the first seed")
     parser.add_argument("--mutant", choices=MUTANTS, metavar="NAME", help="plant this bug")
-    options, failures = parser.parse_args(), 0
+    options, total, lost, failures = parser.parse_args(), 0, 0, 0
     logging.disable()
     with MUTANTS[options.mutant]() if options.mutant else nullcontext():
-        for voters, change in product(options.voters, options.changes):
-            found, lost = [*cases(schedules(voters, change))], 0
-            random.Random(options.seed).shuffle(found)
-            for case in (chosen := found[: options.sample]):
+        for seed in range(options.start, options.start + options.seeds):
+            for case in drawn(seed, options.voters, options.changes):
+                total += 1
                 try:
                     lost += check(case)
                 except Violation as violation:
                     failures += 1
-                    print(f"{case}: {violation.check}: {violation.text.splitlines()[0]}")
-            print(f"{change} from {voters}: {len(chosen)} of {len(found)} cases, {lost} lost")
+                    reason = violation.text.splitlines()[0]
+                    print(f"seed {seed}, {case}: {violation.check}: {reason}", flush=True)
+    print(f"{total} cases, {lost} survived a lost sector, {failures} violations")
     return int(failures > 0)
 
 
