@@ -114,6 +114,8 @@ class Replicated(StateMachineMethods):
                 return
             with _check_writable(self, name):
                 object.__setattr__(self, name, value)
+            if type(binding) is Place:
+                binding.state.note_late_use(binding.path, name)
             if name[0] != "_" and isinstance(value, Stateful):
                 capture(place_of(self).state)
 
@@ -135,6 +137,8 @@ class Replicated(StateMachineMethods):
             elif not access.intercept(self, name):
                 with _check_writable(self, name):
                     object.__delattr__(self, name)
+                if type(binding) is Place:
+                    binding.state.note_late_use(binding.path, name)
 
 
 def _holds(owner: Stateful, name: str, nested: Stateful) -> bool:

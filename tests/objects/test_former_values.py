@@ -9,6 +9,7 @@ from threading import Event
 import pytest
 
 import raftd
+from raftd.objects.state import access
 from raftd.objects.state.runner import run_read
 
 
@@ -105,11 +106,15 @@ def test_the_finalizer_of_a_cached_value_runs_a_read(member):
 @pytest.mark.usefixtures("declared")
 @pytest.mark.parametrize("size", [3, 600])
 @pytest.mark.parametrize("key", [lambda vertex: vertex, lambda vertex: (vertex, 1)])
-def test_an_instance_with_identity_is_an_item_and_a_key(member, size, key):
+@pytest.mark.parametrize("eq", [False, True])
+def test_an_instance_with_identity_is_an_item_and_a_key(member, size, key, eq):
     @raftd.storable
-    @dataclass(eq=False)
+    @dataclass(eq=eq)
     class Vertex:
         marks: list = field(default_factory=list)
+
+        def __hash__(self):
+            return id(self)
 
     def found(o):
         return sum(key(vertex) in o._memo["keys"] for (vertex,) in o._memo["paths"])
@@ -151,3 +156,100 @@ def test_a_setter_serves_a_claim_after_the_call_has_removed_the_object(member):
     states.append((node := member(Root, 4)).machine.state)
     node.call("remove")
     assert claims[0].find()
+
+
+@pytest.mark.parametrize("names", [["_first"], ["_first", "_second"]])
+def test_a_read_replaces_a_sentinel(member, names):
+    unset = {}
+
+    class Lazy(Holder):
+        def __init__(self):
+            vars(self).update(dict.fromkeys(names, unset))
+
+    def fill(o):
+        if getattr(o, name) is unset:
+            setattr(o, name, {1: []})
+        return getattr(o, name)
+
+    node = member(Lazy, 4)
+    for name in names * 2:
+        assert node.root.look(fill) == run_read(node.machine.state, "look", [fill], {}) == {1: []}
+        assert node.call("seen", name) == "{}"
+
+
+def test_a_read_moves_a_cursor_to_another_item(member):
+    (node := member(Holder, 4)).root._outer.append([1])
+
+    def move(o):
+        is_first, o._inner = o._inner is o._outer[0], o._outer[1]
+        return is_first
+
+    assert all(run_read(node.machine.state, "look", [move], {}) for _ in range(2))
+
+
+def test_a_read_exchanges_two_values_and_another_changes_them(member):
+    def exchange(o):
+        o._memo, o._inner = o._inner, o._memo
+
+    (node := member(Holder, 4)).root.look(exchange)
+    node.root.look(lambda o: (o._memo.append(1), o._inner.clear()))
+    assert [node.call("seen", name) for name in ("_memo", "_outer")] == ["{0: []}", "[[]]"]
+
+
+def test_a_call_resets_one_alias_during_a_setter_without_effect(member):
+    with _running(node := member(Holder, 4), "setter", lambda o: (o._inner, o._outer)):
+        node.call("seen", "_inner")
+    node.root._outer.append(1)
+    assert node.call("seen", "_outer") == "[[], 1]"
+
+
+def test_a_read_adds_a_callback_to_a_part_of_a_large_alias(member):
+    (node := member(Holder, 4)).root._outer.extend(range(600))
+    node.root.look(lambda o: o._inner.append(print))
+    with _running(node, "read", lambda o: o._outer):
+        assert node.machine.state.former(("", "_outer"), None)[0] == [print]
+
+
+def test_the_program_changes_a_part_of_a_large_alias_after_a_setter(member):
+    (node := member(Holder, 4)).root._outer.extend(range(600))
+    _use(node, "setter", lambda o: o._inner)
+    node.root._inner.append(1)
+    with _running(node, "read", lambda o: o._outer):
+        assert node.machine.state.former(("", "_outer"), None)[0] == [1]
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+@pytest.mark.parametrize("is_setter", [False, True])
+@pytest.mark.parametrize(
+    "change",
+    [lambda o: o._memo.clear(), lambda o: setattr(o, "_memo", 1), lambda o: delattr(o, "_memo")],
+)
+def test_a_commit_first_stores_an_attribute_during_its_use(
+    member, monkeypatch, change, is_setter, is_replaced
+):
+    class Root(raftd.Replicated):
+        def __init__(self):
+            self.part = Holder()
+
+        @raftd.replicated
+        def store(self):
+            self.part._memo = [1]
+
+        @raftd.replicated
+        def replace(self):
+            self.part = Holder()
+
+    def commit_first(*args):
+        monkeypatch.undo()
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(node.call, "store").result()
+        return access._watch_of(*args)
+
+    part = (node := member(Root, 4)).root.part
+    monkeypatch.setattr(access, "_watch_of", commit_first)
+    setattr(part, "run", change) if is_setter else change(part)
+    if is_replaced:
+        node.call("replace")
+        assert node.call("part.seen", "_memo") == "{0: []}"
+    else:
+        assert run_read(node.machine.state, "part.look", [lambda o: o._memo], {}) == [1]

@@ -38,6 +38,7 @@ from raftd.objects.state.base import (
     layout,
     of_class,
 )
+from raftd.objects.state.callbacks import note_class_value, note_use_by_callback
 from raftd.objects.state.equality import are_equal, is_it
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.ties import Ties, serves_process
@@ -81,6 +82,7 @@ class Watch:
         "_inherited",
         "_is_ending",
         "_is_fresh",
+        "_new_parts",
         "_outer",
         "_seen",
         "_setter",
@@ -105,6 +107,7 @@ class Watch:
         self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it has assigned to the others.
         self._inherited: dict[Attribute, Stateful] = {}  # See `_hand_over`.
         self._groups: dict[Attribute, aliases.Group] = {}
+        self._new_parts: dict[int, Any] | None = None  # See `_may_escape`.
 
     def __enter__(self) -> None:
         self._outer = outer = _current.watch
@@ -159,16 +162,13 @@ class Watch:
             if state.row_of(*key) is not None:
                 if paths:
                     state.handed_out.add(key)
-            elif key in self._used and (paths or before):
-                # A new value may share parts with it. A setter's copy is more complete than ours.
-                after = private.present(self._used[key], key[1])
-                is_intact = not paths and is_it(after, visit.value)
-                if not is_intact and (before is None or is_it(before, visit.value)):
+            elif paths and key in self._used:
+                # A setter's copy is more complete than ours.
+                if before is None or is_it(before, visit.value):
                     state.untraced[key] = (visit.former(),)
-                if paths:
-                    # Another thread has dropped the aids if it has fetched the attribute meanwhile.
-                    is_shared = state.read_aids.pop(key, None) is not visit.aids
-                    state.traces[key] = Trace(visit.value, paths[:LARGE_ITEMS], is_shared=is_shared)
+                # Another thread has dropped the aids if it has fetched the attribute meanwhile.
+                is_shared = state.read_aids.pop(key, None) is not visit.aids
+                state.traces[key] = Trace(visit.value, paths[:LARGE_ITEMS], is_shared=is_shared)
             elif paths and before:
                 hidden_visits[key] = visit
         for key, instance in self._used.items():
@@ -192,28 +192,54 @@ class Watch:
     def _compare(self, instance: Stateful, key: Attribute) -> None:
         """Drop the former value of an attribute, unless calls need it."""
         state, group = self._state, self._groups.get(key)
-        if (before := state.untraced.get(key)) is None:
-            if group and self._setter:  # A call has reset it, but not its aliases.
+        if (before := state.untraced.get(key)) is None and not self._setter:
+            return
+        after, visit = private.present(instance, key[1]), self._visits.get(key)
+        spares_aliases = group is None or (
+            group.is_unchanged(state, key)
+            and not self._may_escape(key, group.originals[state, key], after)
+        )
+        if before is None:
+            if group and not spares_aliases:  # A call has reset it, but not its aliases.
                 group.set_aside(state, key)
             return
+        # Only then a copy: reads may know the former value by its identity.
+        if visit and is_it(before, visit.value) and self._may_escape(key, visit.value, after):
+            before = state.untraced[key] = (visit.former(),)
         if before and (group or len(state.watches) > 1):  # Else no read is changing it.
             before = (state.former(key, before[0]),)
-        after = private.present(instance, key[1])
         if are_equal(before, after):
-            if group is None or group.is_intact(state, key):
+            if spares_aliases:
                 if not (self._hand_over(instance, key) or private.is_covered(instance, key[1])):
                     state.untraced.pop(key, None)
                 return
         elif serves_process(state, before, after):
-            self.ties.note_visible(key)
             state.untraced.pop(key, None)
+            self.ties.note_visible(key)
             return
         elif self._setter:
             advice.give(advice.warn_of_setter, state, key[0], self._setter, key[1])
         else:
             advice.give(advice.warn_of_read, state, *key)
-        if group:
+        if group and not spares_aliases:
             group.set_aside(state, key)
+
+    def _may_escape(self, key: Attribute, value: Any, after: tuple[Any, ...]) -> bool:
+        """Return whether a value was replaced, and can still be changed without notice."""
+        state = self._state
+        if is_it(after, value):
+            return False
+        if any(key in other._seen for other in state.watches - {self}):
+            return True
+        if self._new_parts is None:
+            new = [
+                private.present(instance, at[1])
+                for at, instance in (self._used | self._inherited).items()
+                if at in state.untraced
+                if not (at in self._groups and self._groups[at].is_intact(state, at))
+            ]
+            self._new_parts = private.mutable_parts(new)
+        return not self._new_parts.keys().isdisjoint(private.mutable_parts(value))
 
     def _hand_over(self, instance: Stateful, key: Attribute) -> bool:
         """Leave the comparison to a read or setter that may still change it; return whether."""
@@ -355,6 +381,7 @@ class Watch:
             if self._setter and is_plain_attribute(type(instance), key[1]):
                 # At once, or a call could reset the attribute first, and later ones would see it.
                 _change(instance, key[1], *value)
+                self._state.note_late_use(*key)
                 return True
         return False
 
@@ -433,7 +460,7 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
         value = _own(instance, name)
         return _readable(place, name, value) if place.unreadable else value
     if applying.version and not name.startswith(("__", "_raftd")) and _current.watch is None:
-        _note_class_value(instance, name)
+        note_class_value(instance, name)
     if type(place) is not Place or name.startswith(("__", "_raftd")):
         is_dict = name == "__dict__" and type(place) is Place
         return _attributes(instance, *place) if is_dict else fetch(instance, name)
@@ -456,23 +483,28 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
             return getattr(copy, name) if fetch is _own else vars(copy)[name]
         own = attributes_of(instance).get(name)
         if row is None and (not is_scalar(own) or (path, name) in state.untraced):
-            _note_use_by_callback(instance, state, (path, name), own)
+            note_use_by_callback(instance, state, (path, name), own)
         if name in layout(type(instance)).caches:
             # Reads share its value, so it must not come from a call that may still fail.
             with using(replace(applying.features, follows_references=False)):
                 return fetch(instance, name)
     if row is None:
         if watch := _watch_of(instance, state, (path, name)):
-            return watch.get(instance, (path, name), fetch)
-        if (watch := _current.watch) and watch._state is state and _is_cached(instance, name):
-            return watch.get_cached(instance, (path, name), fetch)
-        if state.read_aids and (path, name) not in state.untraced:
-            _forget_aids(state, (path, name))
-        return fetch(instance, name)
+            value = watch.get(instance, (path, name), fetch)
+        elif (
+            (watch := _current.watch) and watch._state is state and caches.is_cached(instance, name)
+        ):
+            value = watch.get_cached(instance, (path, name), fetch)
+        else:
+            if (state.read_aids or state.aliases) and (path, name) not in state.untraced:
+                aliases.forget_aids(state, (path, name))
+            value = fetch(instance, name)
+        state.note_late_use(path, name)
+        return value
     if not row.startswith(OBJECT):
         state.link.require_sound()
     watch = _current.watch
-    if watch and watch._state is state and (name[0] == "_" or _is_cached(instance, name)):
+    if watch and watch._state is state and (name[0] == "_" or caches.is_cached(instance, name)):
         watch._see((path, name))
     value = fetch(instance, name)
     if not is_scalar(value) and row[:1] != b"@" and state.initial is not None:
@@ -480,25 +512,6 @@ def get_attribute(instance: Stateful, name: str, fetch: _Fetch = _own) -> Any:
             return watch.get_stored((path, name), value)
         state.handed_out.add((path, name))
     return value
-
-
-def _note_class_value(instance: Stateful, name: str) -> None:
-    """Warn if a call gets the class's own container; a program may rely on sharing it."""
-    kind: type = type(instance)
-    if name in private.class_values(kind) and name not in dict_of(behind_proxy(instance)):
-        private.warn_of_class_value(kind.__name__, name, "through a callback or a new object")
-
-
-def _is_cached(instance: Stateful, name: str) -> bool:
-    declared = layout(type(instance))
-    return name in declared.caches and name not in declared.local
-
-
-def _forget_aids(state: State, key: Attribute) -> None:
-    """Drop the copies of an attribute that the program may be about to change."""
-    if state.read_aids.pop(key, None) is not None:
-        for holder, alias in aliases.group_of(state, key):
-            holder.read_aids.pop(alias, None)
 
 
 def _attributes(instance: Stateful, state: State, path: str) -> dict[str, Any]:
@@ -515,7 +528,7 @@ def _attributes(instance: Stateful, state: State, path: str) -> dict[str, Any]:
     else:
         state.handed_out.update((path, name) for name in list(own) if state.row_of(path, name))
         for name in list(own):
-            _forget_aids(state, (path, name))
+            aliases.forget_aids(state, (path, name))
         return own
 
     def fetch(_: Stateful, name: str) -> Any:
@@ -556,7 +569,7 @@ def around(hook: Callable[[Any, str], Any]) -> Callable[[Any, str], Any]:
         if type(scope) is Scope:
             scope.fetched.add(name)
         elif applying.version and _current.watch is None:
-            _note_class_value(instance, name)
+            note_class_value(instance, name)
         value = hook(instance, name)
         return _readable(scope, name, value) if type(scope) is Scope and scope.unreadable else value
 
@@ -583,7 +596,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         # The program's own ``__setattr__`` has run by now, or was bypassed on purpose.
         if _assign_in_call(BUILT_IN[PLAIN_OBJECT], instance, name, *value):
             return True
-        _note_use_by_callback(instance, state, (path, name), *value)
+        note_use_by_callback(instance, state, (path, name), *value)
     if (
         name[0] == "_"
         and is_read_by_its_node(instance)
@@ -685,15 +698,3 @@ def _watch_of(instance: Stateful, state: State, key: Attribute) -> Watch | None:
         return None
     declared = layout(kind)
     return None if name in declared.local or name in declared.caches else watch
-
-
-def _note_use_by_callback(
-    instance: Stateful, state: State, key: Attribute, value: Any = None
-) -> None:
-    if key[1][:1] != "_" or key[1] in layout(type(instance)).local or isinstance(value, Stateful):
-        return
-    applying.transaction.share(advice.where(state, *key), value)
-    if private.belongs_to_process(value):
-        private.warn_if_guessed(advice.where(state, *key), type(value))
-    else:
-        private.warn_of_guess(advice.where(state, *key), "is used by a callback")

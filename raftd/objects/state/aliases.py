@@ -79,18 +79,26 @@ def group_of(state: State, key: Attribute) -> dict[tuple[State, Attribute], Any]
     return found if len(found) > 1 and (state, key) in found else {}
 
 
+def forget_aids(state: State, key: Attribute) -> None:
+    """Drop the copies of an attribute that the program may be about to change, and its aliases'."""
+    state.read_aids.pop(key, None)
+    for holder, alias in group_of(state, key) if key in state.aliases else ():
+        holder.read_aids.pop(alias, None)
+
+
 class Group:
     """An attribute and its aliases, for all reads and setters that are using any of them.
 
     Attributes:
+        originals: Their values when the first of these uses began.
         saved: Their former values. They never change, since a method may be copying one.
     """
 
     def __init__(self, state: State, key: Attribute) -> None:
         self._is_set_aside = False
-        self._originals = group_of(state, key)
+        self.originals = group_of(state, key)
         self.saved: dict[tuple[State, Attribute], Saved] = {}
-        for (holder, alias), original in self._originals.items():
+        for (holder, alias), original in self.originals.items():
             value = holder.former(alias, original)
             aids = holder.read_aids.setdefault(alias, Aids())
             saved = aids.for_aliases
@@ -102,7 +110,11 @@ class Group:
         """Return whether an attribute has been neither replaced nor set aside."""
         instance = state.objects.get(key[0])
         found = () if instance is None else private.present(instance, key[1])
-        return not self._is_set_aside and is_it(found, self._originals[state, key])
+        return not self._is_set_aside and is_it(found, self.originals[state, key])
+
+    def is_unchanged(self, state: State, key: Attribute) -> bool:
+        """Return whether an attribute's original has been neither changed nor set aside."""
+        return not self._is_set_aside and self.saved[state, key].matches(self.originals[state, key])
 
     def set_aside(self, state: State, changed: Attribute) -> None:
         """Let calls get the former values, since one of the attributes may have changed."""

@@ -50,6 +50,12 @@ def note_initial_caches(state: State) -> None:
     }
 
 
+def is_cached(instance: Stateful, name: str) -> bool:
+    """Return whether an attribute is a cached property that is not in ``local``."""
+    declared = layout(type(instance))
+    return name in declared.caches and name not in declared.local
+
+
 def is_early(state: State, key: Attribute) -> bool:
     """Return whether a cached property has had its value before the start."""
     return state.initial is None or key in state.initial_caches

@@ -1,10 +1,10 @@
-"""Keeps an instance that is compared by identity one object in the copy that a read saves.
+"""Keeps an instance that is found by identity one object in the copy that a read saves.
 
 That copy shares its keys with the original. If a node of a graph were copied where it is an item,
 it would no longer be found where it is a key.
 """
 
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from typing import Any
 
 from raftd.objects.state.private import inner_values, reachable, save
@@ -17,7 +17,7 @@ def rejoin_keys(copy: Any, copies: dict[int, tuple[Any, Any]], classes: Iterable
         copies: By id, each part that was copied, with its copy.
         classes: Those of the copied instances.
     """
-    if not any(map(_has_identity, classes)):
+    if not any(issubclass(kind, Hashable) for kind in classes):
         return copy
     keys = [
         key
@@ -30,10 +30,17 @@ def rejoin_keys(copy: Any, copies: dict[int, tuple[Any, Any]], classes: Iterable
     originals = {
         id(each): (each, part)
         for part in compared.values()
-        if _has_identity(type(part))
-        for each in copies.get(id(part), ())
+        if (pair := copies.get(id(part))) and (_has_identity(type(part)) or _differ_in_hash(*pair))
+        for each in pair
     }
     return save(copy, originals, lambda part: part)[0] if originals else copy
+
+
+def _differ_in_hash(original: Any, copy: Any) -> bool:
+    try:
+        return hash(original) != hash(copy)
+    except Exception:  # Not every part of a key needs a hash.
+        return False
 
 
 def _has_identity(kind: Any) -> bool:

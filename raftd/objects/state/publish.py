@@ -335,9 +335,10 @@ class _Update:
         state.read_aids.pop((path, name), None)
         state.handed_out.discard((path, name))
         state.tied_properties.discard((path, name))
-        if is_private(name) and name not in state.shadowed.setdefault(path, {}):
-            own = state.untraced.pop((path, name), None)
-            state.shadowed[path][name] = self._value(instance, name) if own is None else own
+        if is_private(name):
+            own = state.untraced.pop((path, name), None)  # A late setter may have left another.
+            if name not in state.shadowed.setdefault(path, {}):
+                state.shadowed[path][name] = self._value(instance, name) if own is None else own
         if row.startswith(OBJECT):
             at = join(path, name)
             kind = class_at(state, at, row)
@@ -409,6 +410,7 @@ class _Update:
         """Give the object at ``path`` its own private attributes back, unless they are stored."""
         shadowed = self._state.shadowed.get(path, {})
         for name in [name for name in shadowed if name not in stored]:
+            self._state.untraced.pop((path, name), None)  # Of the stored value.
             self._set(self._state.objects[path], name, *shadowed.pop(name))
 
     def order(self, path: str) -> None:

@@ -101,6 +101,12 @@ class State:
         """Return whether a read or the program may have changed this attribute."""
         return key in self.untraced or key in self.handed_out or key in self.tied_properties
 
+    def note_late_use(self, path: str, name: str) -> None:
+        """Mark an attribute that had no row before its use, if a commit has stored it since."""
+        table = self.tables.get(path)
+        if table is not None and name in table.rows and self.initial is not None:
+            self.handed_out.add((path, name))
+
     def former(self, key: Attribute, value: Any) -> Any:
         """Return a value without the changes that running reads are making in it."""
         for watch in list(self.watches):

@@ -6,7 +6,7 @@ Those must see them too: otherwise a cursor would go back while its index stays 
 from typing import Any
 
 from raftd.objects.format.codec import is_scalar
-from raftd.objects.state import advice
+from raftd.objects.state import advice, aliases
 from raftd.objects.state.caches import groups_of, is_filled, survives_reset
 from raftd.objects.state.private import belongs_to_process, is_watched, present, shared_in
 from raftd.objects.state.state import Attribute, State
@@ -32,6 +32,8 @@ class Ties:
         """Note a change that is not set aside, since methods must get its lock or callback."""
         advice.give(advice.warn_of_trace, self._state, *key)
         self._has_visible = True
+        if key in self._state.aliases:  # Their saved copies lack it.
+            aliases.forget_aids(self._state, key)
 
     def find(self, used: set[Attribute]) -> bool:
         """Return whether the read has tied any of the attributes that it has used."""
