@@ -94,7 +94,10 @@ async def _listeners(host: str, port: int) -> list[socket.socket]:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=numeric)
         targets = dict.fromkeys((family, address) for family, _, _, _, address in found)
     except socket.gaierror:  # A name.
-        targets = dict.fromkeys(await addresses_of(host, port))
+        try:
+            targets = dict.fromkeys(await addresses_of(host, port))
+        except OSError as error:  # The class tells a failed lookup from a failed bind.
+            raise socket.gaierror(*error.args) from None
     if any(address[0] == "::" for _, address in targets):
         # A socket of its own: one for both families would report its peers as ::ffff:10.0.0.1.
         targets[socket.AF_INET, ("0.0.0.0", port)] = None  # noqa: S104

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable
 from contextlib import ExitStack
 from copy import copy
-from errno import EACCES, EAGAIN, ECONNREFUSED, ENOENT, EPERM, errorcode
+from errno import EACCES, EAGAIN, ECONNREFUSED, ENOENT, EPERM, ETIMEDOUT, errorcode
 from time import monotonic
 from types import BuiltinFunctionType, BuiltinMethodType
 from typing import Any, Final
@@ -74,12 +74,14 @@ def numeric_addresses(url: Url) -> list[Address]:
 def look_up(host: str, port: int, waiter: Waiter, *, yields: bool = True) -> None:
     """Call a waiter once, from any thread, with the addresses of a host or the error.
 
-    If no thread can start, this blocks, and raises the error instead.
+    If no thread can start, this blocks.
 
     Args:
         yields: Greenlets run while the caller waits; not so in uvloop.
     """
-    start, getaddrinfo = _functions(yields=yields)
+    # Not told by `start_new_thread`, which a debugger may wrap too.
+    is_green = yields and not isinstance(_thread.get_ident, BuiltinFunctionType)
+    start, getaddrinfo = _functions(is_green=is_green)
 
     def resolve() -> list[Address]:
         found: list[Any] = getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -87,7 +89,7 @@ def look_up(host: str, port: int, waiter: Waiter, *, yields: bool = True) -> Non
 
     # A forked child lacks its parent's threads, and uvloop cannot wait for a greenlet. Nor can
     # another thread: a greenlet runs only while its own thread waits.
-    thread = None if isinstance(start, BuiltinFunctionType) else _thread.get_native_id()
+    thread = _thread.get_native_id() if is_green else None
     query = os.getpid(), thread, getaddrinfo, host, port
     if not sys.is_finalizing():  # No thread would run.
         _waiters[waiter] = query
@@ -100,7 +102,13 @@ def look_up(host: str, port: int, waiter: Waiter, *, yields: bool = True) -> Non
                 raise
         else:
             return
-    waiter(resolve())
+    answer: Resolved
+    try:
+        answer = resolve()
+    except OSError as error:
+        raise_if_interrupt(error)
+        answer = _plain(error)
+    waiter(answer)
 
 
 def withdraw(waiter: Waiter) -> None:
@@ -109,24 +117,36 @@ def withdraw(waiter: Waiter) -> None:
 
 
 def is_temporary(answer: Resolved) -> bool:
-    """Return whether the name servers have failed, which says nothing about the name."""
-    return isinstance(answer, socket.gaierror) and answer.errno == socket.EAI_AGAIN
+    """Return whether a lookup has failed without showing that the name is unknown.
+
+    Failures have no common code: c-ares has its own, and glibc reports EAI_NODATA if only one of
+    its two queries fails.
+    """
+    return isinstance(answer, OSError) and answer.errno != socket.EAI_NONAME
 
 
-def _functions(*, yields: bool) -> tuple[Callable[..., Any], Callable[..., Any]]:
+def _plain(error: Exception) -> OSError:
+    """Return a resolver's error in a form that survives a copy, and resembles no interrupt."""
+    code = ETIMEDOUT if isinstance(error, TimeoutError) else getattr(error, "errno", None)
+    text = getattr(error, "strerror", None) or str(error) or type(error).__name__
+    if code and not isinstance(error, (socket.gaierror, socket.herror)):
+        return OSError(code, text)
+    return socket.gaierror(code or socket.EAI_FAIL, text)
+
+
+def _functions(*, is_green: bool) -> tuple[Callable[..., Any], Callable[..., Any]]:
     """Return ``start_new_thread`` and ``getaddrinfo``: the originals, unless a greenlet can run.
 
     In a real thread, a patched resolver would leave a hub and its descriptors behind.
     """
-    start = _thread.start_new_thread
-    if not yields or isinstance(start, BuiltinFunctionType):
+    if not is_green:
         if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_anything_patched():
             original = monkey.get_original
             return original("_thread", "start_new_thread"), original("socket", "getaddrinfo")
         if (patcher := sys.modules.get("eventlet.patcher")) and patcher.already_patched:
             original = patcher.original
             return original("_thread").start_new_thread, original("socket").getaddrinfo
-    return start, socket.getaddrinfo
+    return _thread.start_new_thread, socket.getaddrinfo
 
 
 def _starts_of(query: object) -> list[float]:
@@ -144,9 +164,7 @@ def _run(query: object, resolve: Callable[[], list[Address]]) -> None:
     try:
         answer = resolve()
     except Exception as error:
-        # The class of a wrapper's error may not survive a copy.
-        kind = next((k for k in (socket.gaierror, TimeoutError) if isinstance(error, k)), OSError)
-        answer = kind(*error.args) if isinstance(error, OSError) else OSError(str(error))
+        answer = _plain(error)
     finally:
         del _running[resolve]
     if is_temporary(answer) and max(_starts_of(query), default=now) > now:

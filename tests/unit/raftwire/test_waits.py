@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import pytest
 
@@ -195,8 +196,9 @@ assert ask().get() == []
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-def test_the_error_of_a_wrapped_resolver_is_reported(kind, monkeypatch):
-    class BlockedError(OSError):
+@pytest.mark.parametrize("base", [OSError, socket.gaierror, ValueError])
+def test_the_error_of_a_wrapped_resolver_is_reported(kind, base, monkeypatch):
+    class BlockedError(base):
         def __init__(self, *, host):
             super().__init__(f"{host} is blocked")
 
@@ -207,6 +209,27 @@ def test_the_error_of_a_wrapped_resolver_is_reported(kind, monkeypatch):
     client = kind("http://gone.test:1")
     with pytest.raises(AdminError, match="is blocked"):
         client.status() if kind is Client else asyncio.run(client.status())
+
+
+def test_the_timeout_of_a_wrapped_resolver_is_no_interrupt(monkeypatch):
+    errors = [TimeoutError("too slow")] * 3 + [
+        socket.gaierror(socket.EAI_NONAME, "asked again")
+    ] * 9
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=errors))
+    with pytest.raises(AdminError, match="asked again"):
+        Client("http://gone.test:1", timeout=DEADLINE).status()
+
+
+def test_threads_share_answers_if_a_debugger_wraps_their_start(monkeypatch):
+    start, answers = Mock(), []
+    monkeypatch.setattr(_thread, "start_new_thread", start)
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(return_value=[]))
+    with ThreadPoolExecutor() as pool:
+        pool.submit(_socket.look_up, "peer.test", 1, answers.append).result()
+    _socket.look_up("peer.test", 1, Mock())
+    run, arguments = start.call_args.args
+    run(*arguments)
+    assert answers == [[]]
 
 
 def test_a_name_is_resolved_where_no_thread_can_start(monkeypatch):
