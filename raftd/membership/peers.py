@@ -39,6 +39,7 @@ from raftd.transport.dial import (
     advice_for,
     dial,
     dial_first,
+    dial_in_turn,
     error_in_words,
 )
 from raftd.transport.inbound import RECEIPT_SECONDS, Connection, Inbound, Session
@@ -448,16 +449,19 @@ class Peers:
 
     async def probe(self, peer_id: int, address: str) -> None:
         """Test an address; OSError if nothing answers, RemoteError if another node does."""
+        connect = partial(
+            dial,
+            mine=self.mine(),
+            kind=Hello.PROBE,
+            to=peer_id,
+            security=self._security,
+            timeouts=self.outbound.timeouts,
+            count_damaged=self.outbound.count_damaged,
+        )
+        # A removed node needs the voter's answer, even if its name fails; see `Spread`.
+        link = self.outbound.link(peer_id) if self.node.cluster.outside else None
         try:
-            dialer, _ = await dial(
-                address,
-                self.mine(),
-                Hello.PROBE,
-                peer_id,
-                security=self._security,
-                timeouts=self.outbound.timeouts,
-                count_damaged=self.outbound.count_damaged,
-            )
+            dialer = await dial_in_turn((link.resolved if link else "", address), connect)
         except OSError as error:
             closed = isinstance(error, HandshakeClosedError)
             found = self.explain(peer_id, address, handshake_closed=closed)
@@ -472,15 +476,17 @@ class Peers:
         link = self.outbound.link(peer_id)
         if link is None or not link.state.reachable:
             raise ConnectionError(self.why_unreachable(peer_id))
-        dialer, _ = await dial(
-            link.dialed,
-            self.mine(),
-            Hello.SNAPSHOT,
-            peer_id,
-            on_frame,
+        connect = partial(
+            dial,
+            mine=self.mine(),
+            kind=Hello.SNAPSHOT,
+            to=peer_id,
+            on_frame=on_frame,
             security=self._security,
             count_damaged=self.outbound.count_damaged,
         )
+        # A link outlasts the name servers, but also a proxy that takes no new connections.
+        dialer = await dial_in_turn((link.resolved, link.dialed), connect)
 
         def progressed() -> None:
             self.peer_reads(peer_id)

@@ -194,6 +194,7 @@ class Dialer(asyncio.Protocol):
         self.closed: asyncio.Future[str] = loop.create_future()
         """Resolves to the reason when the connection closes."""
         self.transport: asyncio.Transport | None = None
+        self.address = ""  # Where it has connected, after the lookup of a name.
         self._writable = asyncio.Event()
         self._writable.set()
         self.flow = Flow(min(timeouts.unanswered, 1.0) / 4, self._set_patient)
@@ -393,6 +394,7 @@ async def _connect_ip(
         if error.errno and not isinstance(error, socket.gaierror):
             error.strerror = os.strerror(error.errno)  # asyncio says only "Connect call failed".
         raise
+    dialer.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     return dialer
 
 
@@ -468,6 +470,21 @@ async def dial_first(
             task.add_done_callback(_close_unused)
     refusals = [e for e in errors if isinstance(e, RefusedByPeer) and e.code in _MEMBER_REFUSALS]
     raise (refusals or errors)[0]
+
+
+async def dial_in_turn(
+    addresses: Sequence[str], connect: Callable[[str], Awaitable[tuple[Dialer, HelloReply]]]
+) -> Dialer:
+    """Like `dial_first`, but attempts do not overlap; skips empty and repeated addresses."""
+    errors = []
+    for address in dict.fromkeys(filter(None, addresses)):
+        try:
+            return (await connect(address))[0]
+        except (OSError, RemoteError) as error:
+            if isinstance(error, RefusedByPeer) and error.code in _MEMBER_REFUSALS:
+                raise
+            errors.append(error)
+    raise errors[0]
 
 
 def _close_unused(task: "asyncio.Task[tuple[Dialer, HelloReply]]") -> None:

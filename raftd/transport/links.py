@@ -194,6 +194,7 @@ class Link:
         self.state = LinkState(since=self._loop.time())
         self._dialer: Dialer | None = None
         self.dialed = ""  # The address of the open connection.
+        self.resolved = ""  # The same after the lookup of its name.
         self._tried: tuple[str, ...] = ()  # The candidates at the time it was opened.
         self._heard, self._silent_checks = (
             0.0,
@@ -386,7 +387,7 @@ class Link:
         state.version, state.incarnation = reply.version, reply.incarnation
         state.client_url, state.client_urls = reply.client_url, dict(reply.client_urls)
         former, self._dialer = self._dialer, dialer
-        self.dialed, self._tried = address, addresses
+        self.dialed, self.resolved, self._tried = address, dialer.address, addresses
         self._append, self._heartbeat_end, flow = None, 0, dialer.flow
         self._sent, dialer.on_damaged = SentFrames(), partial(self._send_again, dialer)
         flow.on_progress = lambda: outbound.owner.peer_reads(self.peer_id)

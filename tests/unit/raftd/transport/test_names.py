@@ -3,19 +3,26 @@
 import _thread
 import asyncio
 import contextlib
+import errno
 import socket
 import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from copy import copy
+from unittest.mock import Mock
 
 import pytest
 import uvloop
 
+from raftd.membership.peers import Peers
 from raftd.transport import names
 from raftd.transport.dial import Timeouts, dial, error_in_words
+from raftd.transport.links import Outbound
 from raftd.transport.listen import listen
-from raftwire.peer import Hello
+from raftd.transport.tls import PLAINTEXT
+from raftwire.frame import encode_frame
+from raftwire.peer import Hello, HelloReply
 from tests.harness.processes import DEADLINE, environment
 from tests.unit.raftd.transport.test_links import MINE
 
@@ -111,18 +118,76 @@ def test_a_lost_query_is_repeated(hosts):
     asyncio.run(hosts.ends_with(CONNECTED, "lost.test"))
 
 
-@pytest.mark.parametrize("code", [socket.EAI_AGAIN, socket.EAI_NONAME])
-def test_addresses_outlast_a_failing_name_server_but_not_their_name(hosts, monkeypatch, code):
-    def fail(*_, **__):
-        raise socket.gaierror(code, "Failed")
-
+@pytest.mark.parametrize("threads", [True, False])
+@pytest.mark.parametrize(
+    ("error", "kept"),
+    [
+        (socket.gaierror(socket.EAI_NONAME, "Unknown name"), None),
+        (socket.gaierror(socket.EAI_AGAIN, "No answer"), [LISTENS]),
+        (socket.gaierror(socket.EAI_NODATA, "Only the query for IPv4 has failed"), [LISTENS]),
+        (socket.gaierror(12, "ARES_ETIMEOUT"), [LISTENS]),
+        (OSError(errno.EMFILE, "Too many open files"), [LISTENS]),
+    ],
+)
+def test_addresses_outlast_a_failing_name_server_but_not_their_name(
+    hosts, monkeypatch, error, kept, threads
+):
     async def attempts():
         await names.resolve("peer.test", DEADLINE)
-        monkeypatch.setattr(socket, "getaddrinfo", fail)
+        monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=copy(error)))
         with contextlib.suppress(socket.gaierror):
             return await names.resolve("peer.test", DEADLINE)
 
-    assert asyncio.run(attempts()) == ([LISTENS] if code == socket.EAI_AGAIN else None)
+    if not threads:
+        refuse = Mock(side_effect=RuntimeError("can't start new thread"))
+        monkeypatch.setattr(_thread, "start_new_thread", refuse)
+    assert asyncio.run(attempts()) == kept
+
+
+def test_any_failed_lookup_of_the_own_name_is_one_to_wait_for(monkeypatch):
+    errors = socket.gaierror(socket.EAI_NONAME, "Not a number"), OSError(errno.EIO, "Failed")
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=errors))
+    with pytest.raises(socket.gaierror, match="Failed"):
+        asyncio.run(listen("own.test:0", lambda *_: None))
+
+
+@pytest.mark.parametrize("moved", [False, True])
+@pytest.mark.parametrize("removed", [False, True], ids=["snapshot", "probe by a removed node"])
+def test_a_linked_peer_is_reached_if_its_name_is_gone_or_has_moved(hosts, moved, removed):
+    first, second, writers = "127.0.0.5", "127.0.0.6", []
+
+    async def answer(reader, writer):
+        writers.append(writer)
+        await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
+        reply = HelloReply(
+            ok=True, protocol=2, cluster_id=MINE.cluster_id, node_id=1, incarnation=1
+        )
+        writer.write(encode_frame(reply.SerializeToString()))
+
+    async def reached():
+        up, hosts.addresses = asyncio.Event(), [first]
+        peers = Mock(mine=lambda: MINE, link_up=lambda _: up.set(), _security=PLAINTEXT)
+        peers.explain.return_value = None
+        peers.outbound = Outbound(peers, Mock())
+        servers = [await asyncio.start_server(answer, ip, hosts.port) for ip in (first, second)]
+        try:
+            peers.outbound.set_peers({1: (f"peer.test:{hosts.port}",)})
+            await asyncio.wait_for(up.wait(), DEADLINE)
+            hosts.addresses = [second] * moved
+            if moved:
+                servers[0].close()
+            peers.node.cluster.outside = removed
+            if not removed:
+                (await Peers.dial_for_snapshot(peers, 1, Mock())).abort()
+            # A member tests the name itself.
+            with contextlib.nullcontext() if removed or moved else pytest.raises(socket.gaierror):
+                await Peers.probe(peers, 1, f"peer.test:{hosts.port}")
+            return writers[1].get_extra_info("sockname")[0]
+        finally:
+            for each in peers.outbound, *servers, *writers:
+                each.close()
+
+    assert asyncio.run(reached()) == (second if moved else first)
 
 
 @pytest.mark.parametrize(("loop", "dialed"), [(asyncio, "fe80::1%1"), (uvloop, "peer.test")])
@@ -153,13 +218,16 @@ monkey.patch_all(thread={greenlets})
 import asyncio, os, {loop}
 from raftd.transport.dial import Timeouts, _connect
 
+class Protocol(asyncio.Protocol):
+    pass
+
 async def main():
     server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.2", 0)
     # Not a valid literal, so it is looked up, and yet no name server is asked.
     address = f"127.0.0.02:{{server.sockets[0].getsockname()[1]}}"
     before = len(os.listdir("/dev/fd"))
     for _ in range(20):
-        await _connect(address, asyncio.Protocol, None, 0, Timeouts(connect={DEADLINE}))
+        await _connect(address, Protocol, None, 0, Timeouts(connect={DEADLINE}))
     assert len(os.listdir("/dev/fd")) < before + 20
 
 with asyncio.Runner(loop_factory={loop}.new_event_loop) as runner:
