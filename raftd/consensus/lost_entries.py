@@ -193,9 +193,9 @@ class LostEntries:
 
     def _commit_growth(self, peer_id: int, growth: _Place) -> None:
         """Commit an entry whose commit the only voter has lost: no leader can tell of it."""
-        raft = self._raft
-        is_trusted = peer_id in raft.prs.progress and not raft.is_leader()
-        if is_trusted and raft.raft_log.maybe_commit(growth.number, growth.term):
+        if peer_id in self._raft.prs.progress:
+            # This also ends a campaign, whose votes were admitted for the former voters.
+            self._raft.maybe_commit_by_vote(Message(commit=growth.number, commit_term=growth.term))
             self._context.schedule()
 
     def _reported_end(self, peer_id: int, report: LogReport) -> _Place:
@@ -287,9 +287,8 @@ class LostEntries:
         end = self._place(log.last_index() if self._is_electable() else log.committed)
         ends = self._context.unapplied("ROLLBACK")
         rollback = self._place(ends[-1]) if ends else _Place(0, 0)
-        # Unapplied changes before its Begin may have left a single old voter.
-        may_have_shrunk = len(self._raft.membership_log) > 2
-        if ends and (may_have_shrunk or len(self._raft.prs.configuration.voters) == 1):
+        # Several old voters have the writes themselves, and those of 0.3.0 would wait for this log.
+        if ends and len(self._voters_after(rollback)) == 1:
             end = max(end, self._acknowledged_before(rollback))
         growth = self._named_growth() or _Place(0, 0)
         config = self._raft.prs.to_conf_state()
@@ -326,6 +325,21 @@ class LostEntries:
     def _kind_after(self, index: int) -> str:
         """Return the kind of the next unapplied membership entry; "" if there is none."""
         return next((one.kind.name for one in self._raft.membership_log if one.index > index), "")
+
+    def _voters_after(self, rollback: _Place) -> frozenset[int]:
+        """Return the voters that a Rollback restores. The changes before it are committed."""
+        prs, added = self._raft.prs, self._committed_additions()
+        old, new = prs.configuration.voters, (prs.next_configuration or prs.configuration).voters
+        for change in self._raft.membership_log:
+            if change.index >= rollback.number:
+                break
+            if change.kind.name == "BEGIN":
+                new = change.ids - change.learners - {0}
+            elif change.kind.name == "FINALIZE":
+                old = new
+            elif change.kind.name == "SIMPLE":
+                old = old | change.ids if change.index in added else old - change.ids
+        return old
 
     def _acknowledged_before(self, entry: _Place) -> _Place:
         """Return the last entry that can have been acknowledged when ``entry`` was appended.

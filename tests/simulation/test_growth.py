@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from raft import StateRole
 from raft.eraftpb import MsgAppendResponse, MsgHeartbeatResponse
 from raftd.membership.status import phase_of
 from raftd.storage.growth import Growth, save_growth
@@ -119,3 +120,18 @@ def test_the_last_compacted_entry_stands_for_a_compacted_growth(cluster, since):
     for committed, longer in (begin - 1, [2]), (begin, []):
         lost.heard(2, LogReport(term=term, index=committed, **last))
         assert lost.longer_logs() == longer
+
+
+def test_a_named_entry_ends_a_campaign_among_former_voters(cluster):
+    run = cluster(2)
+    first, second = run.world.nodes[1], run.world.nodes[2]
+    done(run, 1, kind=Change.BEGIN, voters=[1], learners=[2])
+    done(run, 1, kind=Change.FINALIZE, unsafe=True, no_wait=True)
+    assert run.wait(1000.0, lambda: second.engine.unapplied("FINALIZE"))
+    run.sever(test_combined.apart([1], [2]))
+    assert run.wait(10_000.0, lambda: first.raft.state is StateRole.PreCandidate)
+    (finalize,), raft = first.engine.unapplied("FINALIZE"), first.raft
+    report = LogReport(voters=[1], growth_term=raft.term, growth_index=finalize)
+    first.engine.lost_entries.heard(2, report)
+    # Or its own vote would elect it at the next rejection, even with an incomplete log.
+    assert (raft.raft_log.committed, raft.state) == (finalize, StateRole.Follower)

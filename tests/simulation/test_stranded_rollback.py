@@ -268,6 +268,44 @@ def test_a_write_survives_on_a_holder_that_still_counts_two_old_voters(cluster):
     LaggingStory(cluster(2), case).play()
 
 
+BACKLOGS = {
+    "abort": (
+        2,
+        [{"kind": Change.BEGIN, "voters": [1], "learners": [2, 3, 4]}, {"kind": Change.ABORT}],
+    ),
+    "demotion": (2, [{"kind": Change.DEMOTE, "id": 2}]),
+    "removal": (2, [{"kind": Change.REMOVE, "id": 2}]),
+    "learner": (2, [{"kind": Change.ADD_LEARNER, "id": 5, "addr": "host5"}]),
+    "addition": (1, [{"kind": Change.ADD, "id": 2, "addr": "host2", "wait": True}]),
+}
+"""The number of voters, and the requests that a holder has not applied."""
+
+
+@pytest.mark.parametrize("backlog", BACKLOGS)
+def test_a_lagging_holder_reports_the_same_end_as_a_current_one(cluster, backlog):
+    """A shorter one would lose writes, and a longer one blocks old voters of 0.3.0."""
+    voters, requests = BACKLOGS[backlog]
+    run = cluster(voters)
+    first, current, lagging = (run.world.nodes[k] for k in (1, 3, 4))
+    for node_id in 3, 4:
+        done(run, 1, kind=Change.ADD_LEARNER, id=node_id, addr=f"host{node_id}")
+    assert run.wait(5000.0, lambda: lagging.applied == first.applied)
+    applied = lagging.applied
+    lagging.raft.raft_log.applied_index_upper_bound = lambda: applied
+    for request in requests:
+        done(run, 1, **request)
+    done(run, 1, kind=Change.BEGIN, unsafe=True, voters=[1, 3, 4])
+    run.wait(100.0)
+    first.raft.maybe_commit = lambda: False
+    assert not run.serves(50.0)
+    first.engine.step_down()
+    first.engine.call(lambda: first.raft.hup(transfer=True, rollback=True))
+    run.wait(100.0)
+    one, other = (node.engine.lost_entries.report() for node in (current, lagging))
+    assert one.rollback_index == other.rollback_index > 0
+    assert one.index == other.index
+
+
 def test_an_overruled_rollback_does_not_hide_the_reports_of_a_later_one(cluster):
     case = Case("repeated", "intact", "234", "forced", "one", "intact", "holder_first")
     Story(cluster(1), case).play()
