@@ -13,8 +13,9 @@ from raft.eraftpb import ConfState, MsgTimeoutNow
 from raftd.consensus.context import Timer
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.pending import HOLD_ELECTIONS
+from raftd.membership.endings import may_be_finalized_after
 from raftd.membership.given_addresses import GivenAddresses
-from raftd.membership.outcome import Outcomes
+from raftd.membership.outcome import Outcomes, superseded
 from raftd.membership.planned import PlannedChange
 from raftd.membership.preconditions import check_expected_config, require_joint, require_leader
 from raftd.membership.rollback import win_before_begin, win_for_rollback
@@ -113,6 +114,7 @@ class Abort:
                         raise self._leadership_lost()
                     return await self.as_leader(request, deadline)
         before = require_joint(request, node.raft.prs.to_conf_state())
+        applied = node.cluster.applied
         with self._planned.holding():
             await win_for_rollback(node, before, deadline)
             if node.raft.prs.begin_index > before.config_index:
@@ -120,6 +122,9 @@ class Abort:
                 return await self.by_force(request, deadline)
             if not node.is_leader:
                 raise self._leadership_lost()
+            only_prepares = prepares(self._planned.request, before)
+            if not only_prepares and may_be_finalized_after(node, applied):
+                raise superseded(node.cluster.configuration())  # Even with the old members again.
             reply = self._outcomes.preview_end(request, before)
             return await self._finish(before, reply, deadline)
 
@@ -196,7 +201,8 @@ class Abort:
             self._withdraw_held()  # Those that came while this abort waited.
         self.accepted += 1
         await node.until(lambda: has_ended() or node.leading_term != term, deadline)
-        if has_ended():
+        # A successor may have gone on with the change; the repeated request finds that out.
+        if has_ended() and node.raft.term == term:
             if not only_prepares:
                 self._outcomes.require_rolled_back(before)
         elif node.leading_term != term:

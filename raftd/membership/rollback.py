@@ -101,12 +101,11 @@ async def win_before_begin(node: RaftLoop, deadline: float) -> bool:
 
 async def _require_no_longer_log(node: RaftLoop, deadline: float) -> None:
     """Refuse to elect the only old voter if a peer may have writes that it has lost."""
-    if not node.lost_entries.aborts_alone():
-        return
     patience = _REPORT_ELECTIONS * node.election_timeout
     reported_at = min(deadline, node.loop.time() + patience)
     is_too_early = reported_at < node.leader_heard + patience  # Or since the start.
-    if await node.until(lambda: bool(node.cluster.leader), reported_at):
+    is_alone = node.lost_entries.aborts_alone  # A lagging node may apply more voters meanwhile.
+    if await node.until(lambda: bool(node.cluster.leader) or not is_alone(), reported_at):
         return
     if longer := node.lost_entries.longer_logs():
         if not any(map(node.cluster.reachable, longer)):

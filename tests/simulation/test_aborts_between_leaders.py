@@ -1,10 +1,15 @@
 """An abort stays final while the leadership moves."""
 
+from unittest.mock import patch
+
 import pytest
 
+from raft import RaftLog
 from raft.eraftpb import ConfState, MsgAppend
 from raftwire.errors import Code, Outcome
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.harness.disk import KEEP_ALL
+from tests.simulation.combined.hosts import cut_power
 from tests.simulation.operating.commands import ask
 from tests.simulation.test_combined import REPLACE, apart, change, cluster, done, heal
 
@@ -214,3 +219,78 @@ def test_a_campaign_that_outlasts_its_change_is_checked_again(cluster, condition
         assert not run.wait(3000.0, lambda: raft.prs.config_index != later)
     else:
         assert answer.response.member_change.after.index > later
+
+
+def _abort_at_lagging_only_voter(run, **options):
+    """Restart node 1 with an incomplete log, and let it apply its backlog during an abort."""
+    first = run.world.nodes[1]
+    applied, committed = first.applied, first.raft.raft_log.committed
+    run.kill(2)
+    cut_power(run, first, KEEP_ALL, torn=True)
+    run.wait(500.0)
+    with patch.object(RaftLog, "applied_index_upper_bound", lambda _: applied):
+        run.world.start(1)
+    first.raft.raft_log.commit_to(committed)  # As if it had been stored in time.
+    first.raft.raft_log.applied_index_upper_bound = lambda: applied
+    request = Change(kind=Change.ABORT, campaign=True)
+    answer = ask(run.world, 1, 20.0, member_change=request, **options)
+    assert not run.wait(100.0, answer.has_come)
+    del first.raft.raft_log.applied_index_upper_bound
+    run.world.perform(1, lambda node: node.engine.schedule())
+    return answer
+
+
+def _finalize_unapplied_growth(run):
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2], addrs={2: "host2"})
+    _until_applied(run, 2)
+    _elect(run, 2)
+    assert run.serves(5000.0)
+    log = run.world.nodes[1].raft.raft_log
+    applied = log.applied
+    log.applied_index_upper_bound = lambda: applied
+    done(run, 2, kind=Change.FINALIZE, unsafe=True, no_wait=True)
+    run.wait(300.0)
+
+
+def test_a_lagging_voter_does_not_take_a_reversal_for_its_abort(cluster):
+    run = cluster(1)
+    _finalize_unapplied_growth(run)
+    done(run, 2, kind=Change.DEMOTE, id=2, unsafe=True, no_wait=True)
+    run.wait(6000.0)
+    answer = _abort_at_lagging_only_voter(run)
+    assert run.wait(20_000.0, answer.has_come)
+    assert answer.error.code == Code.CANCELLED
+
+
+def test_a_lagging_voter_stops_refusing_as_the_only_old_one(cluster):
+    run = cluster(1)
+    _finalize_unapplied_growth(run)
+    done(run, 2, kind=Change.BEGIN, voters=[1, 2, 3], addrs={3: "host3"}, unsafe=True)
+    run.wait(3000.0)
+    run.sever(apart([1], [2]))
+    run.world.perform(2, lambda node: node.engine.call(lambda: node.engine.raw.propose(b"", b"")))
+    run.wait(100.0)
+    answer = _abort_at_lagging_only_voter(run, no_forward=True)
+    assert run.wait(20_000.0, answer.has_come)
+    assert answer.error.code == Code.CAMPAIGN_LOST
+    assert "only old voter" not in answer.error.message
+
+
+def test_a_deposed_leader_does_not_report_a_completed_plan_as_aborted(cluster):
+    """It learns of the next term and of its removal at once, as after a pause."""
+    run = cluster()
+    first = run.world.nodes[1]
+    target = {"kind": Change.CHANGE, "voters": [2, 3, 4], "addrs": {4: "host4"}}
+    ask(run.world, 1, 20.0, member_change=Change(no_wait=True, **target))
+    assert run.wait(5000.0, first.raft.is_in_membership_change)
+    run.cut |= {(1, 2), (1, 3), (1, 4)}
+    answer = ask(run.world, 1, 20.0, member_change=Change(kind=Change.ABORT))
+    step, unread = first.raft.step, []
+    first.raft.step, first.raft.tick = unread.append, lambda: False
+    assert not run.wait(50.0, answer.has_come)
+    _elect(run, 2)
+    done(run, 2, unsafe=True, **target)
+    del first.raft.step, first.raft.tick
+    run.world.perform(1, lambda node: node.engine.call(lambda: [*map(step, unread)]))
+    assert run.wait(20_000.0, answer.has_come)
+    assert answer.error.outcome is Outcome.UNKNOWN
