@@ -294,3 +294,24 @@ def test_a_deposed_leader_does_not_report_a_completed_plan_as_aborted(cluster):
     run.world.perform(1, lambda node: node.engine.call(lambda: [*map(step, unread)]))
     assert run.wait(20_000.0, answer.has_come)
     assert answer.error.outcome is Outcome.UNKNOWN
+
+
+def test_a_campaign_goes_on_elsewhere_if_its_node_was_demoted(cluster):
+    run = cluster()
+    raft = run.world.nodes[2].raft
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3, 4], addrs={4: "host4"})
+    _until_applied(run, 2)
+    applied = raft.raft_log.applied
+    raft.raft_log.applied_index_upper_bound = lambda: applied
+    done(run, 1, kind=Change.ABORT)
+    done(run, 1, kind=Change.DEMOTE, id=2, unsafe=True)
+    later = done(run, 1, kind=Change.BEGIN, voters=[1, 4], learners=[2], unsafe=True).index
+    run.kill(4)
+    assert run.wait(10_000.0, lambda: not raft.leader_id)
+    answer = ask(run.world, 2, 20.0, member_change=Change(kind=Change.ABORT, campaign=True))
+    assert not run.wait(100.0, answer.has_come)
+    del raft.raft_log.applied_index_upper_bound
+    run.world.perform(2, lambda node: node.engine.schedule())
+    assert run.wait(20_000.0, answer.has_come)
+    assert answer.error is None
+    assert answer.response.member_change.after.index > later

@@ -214,7 +214,10 @@ class MembershipService(HandlerGroup):
                     return await self._member.membership.abort.by_force(change, end)
                 except ConfChangeError as error:
                     # That entry may never be committed, or may end only a step of the change.
-                    if request.no_forward or error.reason is not ConfChangeReason.FINALIZE_IN_LOG:
+                    has_finalize = error.reason is ConfChangeReason.FINALIZE_IN_LOG
+                    # A lagging node may have applied its demotion meanwhile.
+                    is_demoted = error.reason is ConfChangeReason.UNKNOWN_MEMBER and not caller.via
+                    if not is_demoted and (request.no_forward or not has_finalize):
                         raise
             return await self._record(caller, request, end)
         except AdminError as error:
