@@ -39,7 +39,6 @@ from raftd.transport.dial import (
     advice_for,
     dial,
     dial_first,
-    dial_in_turn,
     error_in_words,
 )
 from raftd.transport.inbound import RECEIPT_SECONDS, Connection, Inbound, Session
@@ -270,7 +269,7 @@ class Peers:
 
     async def ask_timeline(self, peer_id: int) -> HelloReply:
         """Ask a restored voter for its timeline state; OSError or RemoteError on failure."""
-        addresses = self.book.replicated.get(peer_id), self._config.peers.get(peer_id)
+        addresses = self.book.replicated.get(peer_id, ""), self._config.peers.get(peer_id, "")
         connect = partial(
             dial,
             mine=self.mine(),
@@ -280,7 +279,7 @@ class Peers:
             timeouts=self.outbound.timeouts,
             count_damaged=self.outbound.count_damaged,
         )
-        _, dialer, reply = await dial_first([*dict.fromkeys(filter(None, addresses))], connect)
+        _, dialer, reply = await dial_first(addresses, connect)
         dialer.abort()
         return reply
 
@@ -460,8 +459,9 @@ class Peers:
         )
         # A removed node needs the voter's answer, even if its name fails; see `Spread`.
         link = self.outbound.link(peer_id) if self.node.cluster.outside else None
+        addresses = link.resolved if link else "", address
         try:
-            dialer = await dial_in_turn((link.resolved if link else "", address), connect)
+            _, dialer, _ = await dial_first(addresses, connect, awaited_refusal=Code.REMOVED_MEMBER)
         except OSError as error:
             closed = isinstance(error, HandshakeClosedError)
             found = self.explain(peer_id, address, handshake_closed=closed)
@@ -486,7 +486,8 @@ class Peers:
             count_damaged=self.outbound.count_damaged,
         )
         # A link outlasts the name servers, but also a proxy that takes no new connections.
-        dialer = await dial_in_turn((link.resolved, link.dialed), connect)
+        # Both attempts may reach the peer, where only an offer replaces a transfer.
+        _, dialer, _ = await dial_first((link.resolved, link.dialed), connect)
 
         def progressed() -> None:
             self.peer_reads(peer_id)

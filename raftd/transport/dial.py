@@ -438,17 +438,24 @@ async def dial(
 
 
 async def dial_first(
-    addresses: Sequence[str], connect: Callable[[str], Awaitable[tuple[Dialer, HelloReply]]]
+    addresses: Sequence[str],
+    connect: Callable[[str], Awaitable[tuple[Dialer, HelloReply]]],
+    *,
+    awaited_refusal: Code | None = None,
 ) -> tuple[str, Dialer, HelloReply]:
     """Connect to a node at any of ``addresses``; return that address, connection and reply.
 
-    Attempts start in order but overlap, because an outdated address may never answer.
+    Attempts start in order but overlap, because an outdated address may never answer. Empty and
+    repeated addresses are skipped.
+
+    Args:
+        awaited_refusal: Is raised at once, because it is the answer that the caller needs.
 
     Raises:
         OSError, RemoteError: All attempts failed. This is the node's own refusal if there was one,
             otherwise the first error.
     """
-    waiting = list(addresses)
+    waiting = [*dict.fromkeys(filter(None, addresses))]
     running: dict[asyncio.Task[tuple[Dialer, HelloReply]], str] = {}
     errors: list[BaseException] = []
     try:
@@ -463,6 +470,8 @@ async def dial_first(
                 address, error = running.pop(task), task.exception()
                 if error is None:
                     return address, *task.result()
+                if isinstance(error, RefusedByPeer) and error.code == awaited_refusal:
+                    raise error
                 errors.append(error)
     finally:
         for task in running:
@@ -470,21 +479,6 @@ async def dial_first(
             task.add_done_callback(_close_unused)
     refusals = [e for e in errors if isinstance(e, RefusedByPeer) and e.code in _MEMBER_REFUSALS]
     raise (refusals or errors)[0]
-
-
-async def dial_in_turn(
-    addresses: Sequence[str], connect: Callable[[str], Awaitable[tuple[Dialer, HelloReply]]]
-) -> Dialer:
-    """Like `dial_first`, but attempts do not overlap; skips empty and repeated addresses."""
-    errors = []
-    for address in dict.fromkeys(filter(None, addresses)):
-        try:
-            return (await connect(address))[0]
-        except (OSError, RemoteError) as error:
-            if isinstance(error, RefusedByPeer) and error.code in _MEMBER_REFUSALS:
-                raise
-            errors.append(error)
-    raise errors[0]
 
 
 def _close_unused(task: "asyncio.Task[tuple[Dialer, HelloReply]]") -> None:

@@ -21,8 +21,9 @@ from raftd.transport.dial import Timeouts, dial, error_in_words
 from raftd.transport.links import Outbound
 from raftd.transport.listen import listen
 from raftd.transport.tls import PLAINTEXT
+from raftwire.errors import Code
 from raftwire.frame import encode_frame
-from raftwire.peer import Hello, HelloReply
+from raftwire.peer import Hello, HelloReply, RefusedByPeer
 from tests.harness.processes import DEADLINE, environment
 from tests.unit.raftd.transport.test_links import MINE
 
@@ -188,6 +189,26 @@ def test_a_linked_peer_is_reached_if_its_name_is_gone_or_has_moved(hosts, moved,
                 each.close()
 
     assert asyncio.run(reached()) == (second if moved else first)
+
+
+@pytest.mark.parametrize("silent", ["127.0.0.1:1", "peer.test:1"])
+@pytest.mark.parametrize("removed", [False, True], ids=["snapshot", "probe by a removed node"])
+def test_a_silent_address_of_a_link_does_not_delay_the_other(monkeypatch, silent, removed):
+    async def connect(address, **_):
+        if address == silent:
+            await asyncio.Event().wait()
+        if removed:
+            raise RefusedByPeer(HelloReply(code=Code.REMOVED_MEMBER))
+        return Mock(), HelloReply()
+
+    monkeypatch.setattr("raftd.membership.peers.dial", connect)
+    peers = Mock()
+    peers.outbound.link.return_value = link = Mock(resolved="127.0.0.1:1", dialed="peer.test:1")
+    if removed:
+        with pytest.raises(RefusedByPeer):
+            asyncio.run(asyncio.wait_for(Peers.probe(peers, 1, link.dialed), DEADLINE))
+    else:
+        asyncio.run(asyncio.wait_for(Peers.dial_for_snapshot(peers, 1, Mock()), DEADLINE))
 
 
 @pytest.mark.parametrize(("loop", "dialed"), [(asyncio, "fe80::1%1"), (uvloop, "peer.test")])
