@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftd import open_files
+from raftd.config.values import is_ip_address
 from raftwire._transport._link import addresses_of
 from raftwire.values import split_address
 
@@ -89,11 +90,12 @@ async def _next_connection(listener: socket.socket) -> tuple[socket.socket, Any]
 async def _listeners(host: str, port: int) -> list[socket.socket]:
     """Return listening sockets, one for each address of ``host``; ``::`` includes IPv4."""
     targets: dict[tuple[socket.AddressFamily, Any], None]
-    numeric = socket.AI_PASSIVE | socket.AI_NUMERICHOST
-    try:
+    # Not told by the flag: a wrapped resolver may ignore it, and then block the loop or fail.
+    if is_ip_address(host):
+        numeric = socket.AI_PASSIVE | socket.AI_NUMERICHOST
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=numeric)
         targets = dict.fromkeys((family, address) for family, _, _, _, address in found)
-    except socket.gaierror:  # A name.
+    else:
         try:
             targets = dict.fromkeys(await addresses_of(host, port))
         except OSError as error:  # The class tells a failed lookup from a failed bind.

@@ -188,10 +188,10 @@ def ask():
     return answers
 
 delays = [0, 1000]
-socket.getaddrinfo = lambda *_, **__: sleep(delays.pop()) or []
+socket.getaddrinfo = lambda *_, **__: sleep(delays.pop()) or [(2, 1, 0, "", "address")]
 _socket._RUNNING_MAX = 1
 get_hub().threadpool.apply(ask)
-assert ask().get() == []
+assert ask().get() == [(2, "address")]
 """)
 
 
@@ -211,6 +211,14 @@ def test_the_error_of_a_wrapped_resolver_is_reported(kind, base, monkeypatch):
         client.status() if kind is Client else asyncio.run(client.status())
 
 
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_a_wrapped_resolver_may_leave_no_address(kind, monkeypatch):
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(return_value=[]))
+    client = kind("http://filtered.test:1", timeout=DEADLINE)
+    with pytest.raises(AdminError, match="does not resolve: it has no address"):
+        client.status() if kind is Client else asyncio.run(client.status())
+
+
 def test_the_timeout_of_a_wrapped_resolver_is_no_interrupt(monkeypatch):
     errors = [TimeoutError("too slow")] * 3 + [
         socket.gaierror(socket.EAI_NONAME, "asked again")
@@ -223,13 +231,13 @@ def test_the_timeout_of_a_wrapped_resolver_is_no_interrupt(monkeypatch):
 def test_threads_share_answers_if_a_debugger_wraps_their_start(monkeypatch):
     start, answers = Mock(), []
     monkeypatch.setattr(_thread, "start_new_thread", start)
-    monkeypatch.setattr(socket, "getaddrinfo", Mock(return_value=[]))
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(return_value=[(2, 1, 0, "", "address")]))
     with ThreadPoolExecutor() as pool:
         pool.submit(_socket.look_up, "peer.test", 1, answers.append).result()
     _socket.look_up("peer.test", 1, Mock())
     run, arguments = start.call_args.args
     run(*arguments)
-    assert answers == [[]]
+    assert answers == [[(2, "address")]]
 
 
 def test_a_name_is_resolved_where_no_thread_can_start(monkeypatch):

@@ -128,6 +128,7 @@ def test_a_lost_query_is_repeated(hosts):
         (socket.gaierror(socket.EAI_NODATA, "Only the query for IPv4 has failed"), [LISTENS]),
         (socket.gaierror(12, "ARES_ETIMEOUT"), [LISTENS]),
         (OSError(errno.EMFILE, "Too many open files"), [LISTENS]),
+        pytest.param(lambda *_, **__: [], [LISTENS], id="a wrapper leaves no address"),
     ],
 )
 def test_addresses_outlast_a_failing_name_server_but_not_their_name(
@@ -145,10 +146,10 @@ def test_addresses_outlast_a_failing_name_server_but_not_their_name(
     assert asyncio.run(attempts()) == kept
 
 
-def test_any_failed_lookup_of_the_own_name_is_one_to_wait_for(monkeypatch):
-    errors = socket.gaierror(socket.EAI_NONAME, "Not a number"), OSError(errno.EIO, "Failed")
-    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=errors))
-    with pytest.raises(socket.gaierror, match="Failed"):
+@pytest.mark.parametrize("answer", [OSError(errno.EIO, "Failed"), TimeoutError("Failed"), []])
+def test_any_failed_lookup_of_the_own_name_is_one_to_wait_for(monkeypatch, answer):
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=[answer]))
+    with pytest.raises(socket.gaierror, match=r"Failed|no address"):
         asyncio.run(listen("own.test:0", lambda *_: None))
 
 
