@@ -78,6 +78,8 @@ def test_a_finalize_ends_at_a_newcomer_that_missed_the_abort(cluster):
         assert not run.wait(2000.0, answer.has_come)
         run.sever(apart([4], [1, 2, 3]))
         done(run, 1, kind=Change.ABORT)
+    run.wait(run.election_ms)  # Until the connections have timed out.
+    run.reconnect(4)
     assert run.wait(30_000.0, answer.has_come)
     assert answer.error.code == Code.CANCELLED
 
