@@ -4,6 +4,7 @@ import pytest
 
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.harness.checkers import Violation
+from tests.simulation.engine.node import SimCrash
 from tests.simulation.operating.commands import ask
 from tests.simulation.test_combined import REPLACE, cluster, done
 
@@ -33,4 +34,25 @@ def test_a_restarted_leader_may_warn_that_it_does_not_know_the_role(run):
     run.mend_all()
     assert run.serves(15_000.0)
     assert done(run, 1, **REPLACE).warnings
-    run.wait(100.0)  # A violation is raised after the answer.
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_wrong_answer_is_a_violation_in_its_own_turn(run, crashes):
+    """The test or the node may not live to see the next one."""
+    node = run.world.nodes[1]
+    node.applier.left_as_learner.clear()
+
+    def then(_):
+        if crashes:
+            node.engine.fail(SimCrash())
+
+    answer = ask(run.world, 1, 10.0, then, member_change=Change(**REPLACE))
+    with pytest.raises(Violation, match="nothing to do"):
+        run.wait(3000.0, answer.has_come)
+
+
+def test_an_abort_must_not_roll_back_an_unexpected_configuration(run, monkeypatch):
+    monkeypatch.setattr("raftd.membership.preconditions.check_expected_config", lambda *_: None)
+    begin = done(run, 1, kind=Change.BEGIN, voters=[1, 2, 4]).index
+    with pytest.raises(Violation, match="expects another configuration"):
+        done(run, 1, kind=Change.ABORT, expect_config=begin - 1)

@@ -77,6 +77,7 @@ class TurnLoop:
         self.now = now
         self.ready: list[Timer] = []
         self.timers: list[Timer] = []
+        self.clients: list[Task[None]] = []  # Their exceptions fail the run.
         self.failure: BaseException | None = None
         self.has_crashed = False  # At a crash point: the rest of the turn does not happen.
 
@@ -147,6 +148,10 @@ class TurnLoop:
             for timer in (*ready, *sorted(due, key=lambda timer: timer.when)):
                 if not (timer.cancelled or self.has_crashed):
                     timer.callback(*timer.args)
+        # A done callback would need another turn, before which the node or the run may end.
+        for task in self.clients:
+            if task.done() and not task.cancelled():
+                self.failure = self.failure or task.exception()
 
 
 class TurnFlusher(Flusher):
@@ -543,12 +548,9 @@ class EngineNode(DaemonNode, Wiring):
 
     def run_task(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a client's coroutine on this node's event loop."""
-
-        def ended(task: Task[None]) -> None:
-            if not task.cancelled():
-                self.loop.failure = self.loop.failure or task.exception()
-
-        self.loop.create_task(work).add_done_callback(ended)
+        task = self.loop.create_task(work)
+        self.loop.clients.append(task)
+        task.add_done_callback(self.loop.clients.remove)
 
     def step(self, m: Message) -> None:
         """Receive a message."""
@@ -576,6 +578,8 @@ class EngineNode(DaemonNode, Wiring):
 
     def _after_turn(self) -> None:
         self.drop_unwanted_snapshot()
+        if isinstance(self.loop.failure, Violation):
+            raise self.loop.failure  # A crash in the same turn does not excuse it.
         if (failure := self._dead or self.loop.failure) is not None:
             raise failure
         waits_for_budget = self.replica.budget.left <= 0 and self.loop.ready

@@ -11,7 +11,8 @@ outcome claims nothing. The checks, by their ids:
 ``answer_refused``
     Each plan, cancellation and Rollback comes from a command that is never answered "not applied",
     except that a plan which was given up may be CANCELLED. A leader says that of a change in
-    progress only once it was given up. After NOT_JOINT there was nothing to end.
+    progress only once it was given up. After NOT_JOINT there was nothing to end. A Rollback ends
+    the configuration that its command expects.
 ``plan_kept``
     A plan is recorded in the configuration that it expects, replaces no other change, and does not
     follow its own Begin. No Begin comes without a plan, or removes a member that the plan did not
@@ -137,10 +138,13 @@ class AnswerChecker:
             self._may_have_caused(sent, position) for sent in self._sent if sent.first < position
         ):
             told = f"entry {state.index} ({state.event}) comes from a command that was refused"
-            raise self._run.violation("answer_refused", told)
+            raise self._run.violation("answer_refused", f"{told}, or expects another configuration")
 
     def _may_have_caused(self, sent, position):
         state, command = self._states[position], sent.command
+        ended = self._states[position - 1].conf_index
+        if state.event == ROLLBACK and command.expect_config not in (0, ended):
+            return False
         if state.event != RECORD:
             return command.kind == Change.ABORT and not sent.refusal
         finalizes = command.kind == Change.CHANGE and {*command.voters} == state.conf.new_voters
