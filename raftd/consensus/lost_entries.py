@@ -19,7 +19,6 @@ them stops, instead of acknowledging that leader's log or answering reads by its
 with old copies of their data count the terms again, so entries of equal terms are compared too.
 """
 
-from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
@@ -230,9 +229,9 @@ class LostEntries:
     def longer_logs(self) -> list[int]:
         """Return the peers that have reported a log with writes that this one may have lost."""
         own = self._place(self._raft.raft_log.last_index())
-        rollback, acknowledged = self._rollback
-        if own >= acknowledged:
-            own = max(own, rollback)  # The entries in between were never acknowledged.
+        rollback, reported = self._rollback
+        if own >= reported:
+            own = max(own, rollback)  # The Rollback itself is no write.
         return sorted(peer_id for peer_id, end in self._ends.items() if end > own)
 
     def has_longer_rival(self) -> bool:
@@ -289,7 +288,8 @@ class LostEntries:
         rollback = self._place(ends[-1]) if ends else _Place(0, 0)
         # Several old voters have the writes themselves, and those of 0.3.0 would wait for this log.
         if ends and len(self._voters_after(rollback)) == 1:
-            end = max(end, self._acknowledged_before(rollback))
+            # Its leader can have committed any earlier entry since it sent the Rollback.
+            end = max(end, self._place(rollback.number - 1))
         growth = self._named_growth() or _Place(0, 0)
         config = self._raft.prs.to_conf_state()
         finalize_term, finalize_index = self._cluster.sync.own_finalize()
@@ -340,15 +340,6 @@ class LostEntries:
             elif change.kind.name == "SIMPLE":
                 old = old | change.ids if change.index in added else old - change.ids
         return old
-
-    def _acknowledged_before(self, entry: _Place) -> _Place:
-        """Return the last entry that can have been acknowledged when ``entry`` was appended.
-
-        The entry came with its leader's commit index, which may not cover earlier terms yet.
-        """
-        log = self._raft.raft_log
-        uncommitted = range(log.committed + 1, entry.number)
-        return self._place(log.committed + bisect_left(uncommitted, entry.term, key=log.term))
 
     def heard(self, peer_id: int, report: LogReport) -> None:
         """Record a peer's report."""

@@ -44,6 +44,11 @@ def test_a_write_survives_a_finalize_that_no_new_voter_has():
     check_leader(Schedule(1, "force_two", others_hear=3, new_hears=3), "torn")
 
 
+@pytest.mark.parametrize("restart", ["slow", "torn"])
+def test_a_write_survives_that_was_committed_after_the_rollback_was_sent(restart):
+    check_leader(Schedule(1, "abort", slow_disks=(1,)), restart)
+
+
 @pytest.mark.parametrize(
     "schedule",
     [
