@@ -12,7 +12,7 @@ from raftd.objects.calling.methods import check_class, check_version
 from raftd.objects.format.calls import join
 from raftd.objects.format.features import applying
 from raftd.objects.format.namespaces import defined_in
-from raftd.objects.state import access
+from raftd.objects.state import access, watches
 from raftd.objects.state.absorb import check_names
 from raftd.objects.state.base import (
     Place,
@@ -163,8 +163,8 @@ def _guard(kind: type) -> None:
     for value in (value for base in kind.__mro__ for value in defined_in(base).values()):
         is_standard = getattr(type(value), "__get__", None) is cached_property.__get__
         lock = vars(value).get("lock") if is_standard else None
-        if lock and not isinstance(lock, access.GetterLock):
-            value.lock = access.GetterLock(lock)
+        if lock and not isinstance(lock, watches.GetterLock):
+            value.lock = watches.GetterLock(lock)
 
 
 def _local_names(kind: type, names: Iterable[str]) -> frozenset[str]:
@@ -193,7 +193,7 @@ def _check_writable(instance: Stateful, name: str) -> AbstractContextManager[Non
         return nullcontext()
     state = place.state
     if isinstance(getattr(type(instance), name, None), property):
-        return access.Watch(state, setter=name)
+        return watches.Watch(state, setter=name)
     if is_public and state.reader == get_ident():
         problem = "cannot be changed by a read-only method"
     elif is_public and (state.initial is not None or state.link.remote):

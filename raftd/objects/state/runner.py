@@ -19,7 +19,6 @@ from raftd.objects.format.signatures import mismatch
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
 from raftd.objects.format.tables import DELETED, OBJECT, is_below
 from raftd.objects.state.absorb import absorb
-from raftd.objects.state.access import Watch, run_watched
 from raftd.objects.state.base import (
     BUILT_IN,
     PLAIN_OBJECT,
@@ -35,6 +34,7 @@ from raftd.objects.state.shapes import has_been
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
 from raftd.objects.state.views import RowView
+from raftd.objects.state.watches import Watch, run_watched
 from raftd.state_machine.interface import CannotApply
 
 LOCAL_FAULTS: Final = (MemoryError, RecursionError, ImportError, CannotApply)

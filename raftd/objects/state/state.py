@@ -38,7 +38,7 @@ class State:
         # But copying a value under it runs code such as ``__getstate__``, which may wait for a lock
         # of the program. So a method does not take it; see `claims`.
         self.trace_lock = new_rlock()
-        self.watches: set[Any] = set()  # Each `access.Watch` that is using private attributes.
+        self.watches: set[Any] = set()  # Each `watches.Watch` that is using private attributes.
         self.claims: set[Any] = set()  # Each `claims.Claim` of the running method.
         self.reader = 0  # The thread that runs a read-only method.
         self.busy = False  # A call runs without a node.
