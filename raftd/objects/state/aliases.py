@@ -1,6 +1,7 @@
 """Finds the private attributes that share a mutable part, in any objects of this process.
 
-What a read does to one of them may show in the others, so they are set aside together.
+What a read does to one of them may show in the others, so they are set aside together. Their
+copies share the same parts, and so are aliases in turn.
 """
 
 import threading
@@ -9,10 +10,12 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.state import private
-from raftd.objects.state.base import attributes_of, layout
-from raftd.objects.state.equality import is_it
+from raftd.objects.state.base import attributes_of, is_private, layout
+from raftd.objects.state.equality import are_equal, is_it
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.visits import Aids, Saved, is_large
+
+_Values = dict[tuple[State, Attribute], Any]
 
 
 class _Alias(NamedTuple):
@@ -70,7 +73,7 @@ def _value_for_calls(state: State, key: Attribute) -> Any:
     return found[0] if found else None
 
 
-def group_of(state: State, key: Attribute) -> dict[tuple[State, Attribute], Any]:
+def group_of(state: State, key: Attribute) -> _Values:
     """Return the values of an attribute and its aliases; none if it has no alias."""
     found = {}
     for reference, other, identity in state.aliases.get(key, ()):
@@ -86,47 +89,114 @@ def forget_aids(state: State, key: Attribute) -> None:
         holder.read_aids.pop(alias, None)
 
 
+def is_aside(state: State, key: Attribute) -> bool:
+    """Return whether the former value of an attribute is a part of a copy of its group."""
+    return key in state.from_groups and key in state.untraced
+
+
+def with_aliases(state: State, keys: set[Attribute]) -> set[Attribute]:
+    """Return these attributes, and those that were set aside together with any of them."""
+    found: set[Attribute] = set()
+    for key in keys & state.from_groups:
+        if key not in found and is_aside(state, key):
+            group = (alias for holder, alias in group_of(state, key) if holder is state)
+            found.update(alias for alias in group if is_aside(state, alias))
+    return keys | found
+
+
+def _copy_together(values: _Values) -> _Values:
+    originals = list(values.values())
+    if (copies := Saved(originals).copy) is originals:  # One of them cannot be copied.
+        copies = [Saved(value).copy for value in originals]
+    return dict(zip(values, copies, strict=True))
+
+
+class _Backup:
+    """The copies of a group's values in one state, which later reads use again."""
+
+    def __init__(self, values: _Values, copies: _Values) -> None:
+        # By id: a reference would count for `Aids.is_held`.
+        self.copies = {id(value): copies[at] for at, value in values.items()}
+        self.small = {id(value): Saved(value) for value in values.values() if not is_large(value)}
+        for holder, alias in values:
+            holder.read_aids.setdefault(alias, Aids()).for_aliases = self
+
+    def is_current(self, values: _Values) -> bool:
+        """Compare the small values; a large one loses its aids when it may change."""
+        return all(
+            small.matches(value, often=True)
+            if (small := self.small.get(id(value)))
+            else id(value) in self.copies and _backup_of(*at) is self
+            for at, value in values.items()
+        )
+
+
+def _backup_of(state: State, key: Attribute) -> _Backup | None:
+    return aids.for_aliases if (aids := state.read_aids.get(key)) else None
+
+
+def _back_up(values: _Values) -> _Backup:
+    for backup in {_backup_of(*at) for at in values}:
+        if backup and backup.is_current(values):
+            return backup
+    return _Backup(values, _copy_together(values))
+
+
 class Group:
     """An attribute and its aliases, for all reads and setters that are using any of them.
 
     Attributes:
-        originals: Their values when the first of these uses began.
-        saved: Their former values. They never change, since a method may be copying one.
+        originals: Their values for calls when the first of these uses began, or since `set_aside`.
+        saved: Copies of those. They never change, since a method may be copying one.
     """
 
     def __init__(self, state: State, key: Attribute) -> None:
-        self._is_set_aside = False
+        self._was_set_aside = False
         self.originals = group_of(state, key)
-        self.saved: dict[tuple[State, Attribute], Saved] = {}
-        for (holder, alias), original in self.originals.items():
-            value = holder.former(alias, original)
-            aids = holder.read_aids.setdefault(alias, Aids())
-            saved = aids.for_aliases
-            if saved is None or not (is_large(value) or saved.matches(value, often=True)):
-                saved = aids.for_aliases = Saved(value)
-            self.saved[holder, alias] = saved
+        self.saved: _Values = {}
+        self._small: dict[int, Saved] = {}
+        by_state: dict[State, _Values] = {}
+        for (holder, alias), value in self.originals.items():
+            by_state.setdefault(holder, {})[holder, alias] = holder.former(alias, value)
+        for values in by_state.values():
+            backup = _back_up(values)
+            self.saved |= {at: backup.copies[id(value)] for at, value in values.items()}
+            self._small |= backup.small
 
     def is_intact(self, state: State, key: Attribute) -> bool:
-        """Return whether an attribute has been neither replaced nor set aside."""
+        """Return whether the program's object has the original of an attribute."""
         instance = state.objects.get(key[0])
         found = () if instance is None else private.present(instance, key[1])
-        return not self._is_set_aside and is_it(found, self.originals[state, key])
+        return is_it(found, self.originals[state, key])
 
     def is_unchanged(self, state: State, key: Attribute) -> bool:
         """Return whether an attribute's original has been neither changed nor set aside."""
-        return not self._is_set_aside and self.saved[state, key].matches(self.originals[state, key])
+        if self._was_set_aside:
+            return False
+        small = self._small.get(id(value := self.originals[state, key]))
+        return small.matches(value) if small else are_equal(self.saved[state, key], value)
 
     def set_aside(self, state: State, changed: Attribute) -> None:
         """Let calls get the former values, since one of the attributes may have changed."""
-        if self._is_set_aside:
-            return
-        is_setters = changed in state.from_setters
+        # Another state has its own locks, and a public value of the class stays aside in a reset.
+        parts: dict[tuple[State, Attribute | None], _Values] = {}
         for (holder, alias), saved in self.saved.items():
-            # Otherwise a call or the program has given it another value.
-            if alias in holder.untraced or self.is_intact(holder, alias):
-                holder.untraced[alias] = (Saved(saved.copy).copy,)
-                (holder.from_setters.add if is_setters else holder.from_setters.discard)(alias)
-                holder.traces[alias] = state.traces.get(changed)
-            holder.read_aids.pop(alias, None)
-            holder.aliases.pop(alias, None)
-        self._is_set_aside = True
+            if holder is state or not self._was_set_aside:
+                part = parts.setdefault((holder, None if is_private(alias[1]) else alias), {})
+                part[holder, alias] = saved
+        self._was_set_aside = True
+        is_setters, trace = changed in state.from_setters, state.traces.get(changed)
+        for copies in map(_copy_together, parts.values()):
+            for (holder, alias), copy in copies.items():
+                # Otherwise a call or the program has given it another value.
+                if alias in holder.untraced or self.is_intact(holder, alias):
+                    holder.untraced[alias], holder.traces[alias] = (copy,), trace
+                    (holder.from_setters.add if is_setters else holder.from_setters.discard)(alias)
+                    holder.from_groups.add(alias)
+                holder.read_aids.pop(alias, None)
+                if len(copies) == 1:
+                    holder.aliases.pop(alias, None)
+            self.originals |= copies
+            if len(copies) > 1:
+                _assign({_Alias(weakref.ref(at[0]), at[1], id(copies[at])) for at in copies})
+                _Backup(copies, self.saved)

@@ -10,7 +10,7 @@ from typing import Any
 from raftd.objects.format import log
 from raftd.objects.format.codec import decode
 from raftd.objects.format.features import applying, using_schemas
-from raftd.objects.state import advice
+from raftd.objects.state import advice, aliases
 from raftd.objects.state.base import Scope, Stateful, dict_of, layout
 from raftd.objects.state.equality import are_equal
 from raftd.objects.state.private import belongs_to_process, is_resource, is_watched, present
@@ -137,7 +137,7 @@ def groups_of(state: State, keys: set[Attribute]) -> list[set[Attribute]]:
 
 def note_parts(state: State, used: set[Attribute]) -> None:
     """Note that the attributes which one read has used are one cache, as far as they are filled."""
-    keys = set(filter(state.may_differ, used))
+    keys = set(filter(state.may_differ, aliases.with_aliases(state, used)))
     group = keys.union(*groups_of(state, keys))
     if len(group) > 1:
         state.caches.update(dict.fromkeys(group, group))
@@ -167,7 +167,7 @@ def holders(state: State, keys: set[Attribute]) -> set[Attribute]:
 
 def whole(state: State, keys: set[Attribute]) -> set[Attribute]:
     """Return these attributes, and the other parts of the caches of those that are filled."""
-    found = set(keys)
+    found = set(keys := aliases.with_aliases(state, keys))
     if not (groups := groups_of(state, keys)):
         return found
     left = (set(left_by_reads(state)) - state.from_setters) | state.handed_out

@@ -27,6 +27,7 @@ from raftd.objects.format.tables import (
     row_at,
     sets_in,
 )
+from raftd.objects.state.aliases import with_aliases
 from raftd.objects.state.base import (
     VIEWS,
     Place,
@@ -123,7 +124,7 @@ def reset(
         for (path, name), value in filled.items() if filled else ():
             state.traces.pop((path, name), None)
             update._set(state.objects[path], name, *value)
-        for path, name in keys | holders(state, keys):
+        for path, name in with_aliases(state, keys).difference(filled or ()) | holders(state, keys):
             if path in state.objects:
                 update.reset(path, name)
         update.run()

@@ -73,6 +73,7 @@ class State:
         # The value, or none, that a private attribute had before a read or a setter changed it.
         self.untraced: dict[Attribute, tuple[Any, ...]] = {}
         self.from_setters: set[Attribute] = set()  # Those of them that are no caches.
+        self.from_groups: set[Attribute] = set()  # Those that were copied with their aliases.
         self.unhidden: set[Attribute] = set()  # Those that linearizable reads see all the same.
         self.tied_properties: set[Attribute] = set()  # Cached ones that were filled with those.
         self.traces: dict[Attribute, Any] = {}  # For some of those; see `visits.Trace`.

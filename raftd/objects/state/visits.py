@@ -132,7 +132,7 @@ class Aids:
         self.is_assigned = False  # By a read or a setter, though the attribute is stored.
         self.stand_ins: dict[Path, StandIn] = {}
         self.whole: Saved | None = None  # Comparing is faster than copying.
-        self.for_aliases: Saved | None = None  # Of a large value, for reads through other names.
+        self.for_aliases: Any = None  # See `aliases.Group`.
         self._constant: Any = _ABSENT
 
     def is_constant(self, value: tuple[Any, ...] | frozenset[Any]) -> bool:
@@ -283,28 +283,30 @@ class Visit:
         self._is_withdrawn = True
         return True
 
-    def end(self) -> list[Path]:
-        """Return the parts that the read may have changed."""
+    def end(self) -> None:
         self.take_back()
         for stand_in in self._lent.values():
             path, stand_in._visit = stand_in._path, None
             if self._is_saved(path):  # The read may have changed the container directly since.
                 self.aids.stand_ins.pop(path, None)
+
+    def changes(self) -> list[Path]:
+        """Return the parts that the read may have changed."""
         return [
             path
             for path, (_, before) in self._saved.items()
             if not before.matches(_part_at(self.value, path))
         ]
 
-    def undo(self) -> Any:
-        """Return the value as it was, for which the changed one is used up."""
-        aids = self.aids
-        if () in self._saved:
-            return self.former()
-        is_intact = all(before.matches(part) for part, before in self._saved.values())
-        if not is_intact and aids.has_shared_parts is not False:
+    def undo(self, *, has_aliases: bool) -> Any:
+        """Return the value as it was; with aliases, the value itself even if that has failed."""
+        aids, saved = self.aids, self._saved
+        is_intact = () not in saved and all(was.matches(part) for part, was in saved.values())
+        if has_aliases and not is_intact:
+            return self.value
+        if () in saved or not (is_intact or aids.has_shared_parts is False):
             value = self.former()
-            if aids.has_shared_parts is None:
+            if aids.has_shared_parts is None and () not in saved:
                 aids.has_shared_parts = not all(map(_is_constant, repeated_parts(value)))
             return value
         for path, (part, before) in reversed(self._saved.items()):

@@ -5,7 +5,7 @@ too, or the read has also changed something that cannot be hidden.
 """
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final
 
 from raftd.objects.format.features import applying
@@ -119,7 +119,7 @@ class Watch:
     def former(self, key: Attribute, value: Any) -> Any:
         """Return a value without the changes that this read is making in it meanwhile."""
         if key in self._groups:  # First: the visit may follow a change through an alias.
-            return self._groups[key].saved[self._state, key].copy
+            return self._groups[key].saved[self._state, key]
         visit = self._visits.get(key)
         return visit.former() if visit and visit.value is value else value
 
@@ -131,14 +131,17 @@ class Watch:
         for key, instance in self._used.items():
             state.traces.pop(key, None)
             state.unhidden.discard(key)
+            state.from_groups.discard(key)  # Its aliases must get its new trace too.
             for value in private.present(instance, key[1]) if key in state.untraced else ():
                 if (plain := unwrapped(value)) is not value:  # As after ``self._seen |= more``.
                     assign(instance, key[1], plain)
         hidden_visits = {}
+        hidden = self._hidden_values() if self._is_fresh and state.untraced else {}
         for key, visit in self._visits.items():
             if visit.is_costly and key in self._used:
                 advice.give(advice.warn_of_cost, state, *key)
-            paths, before = visit.end(), state.untraced.get(key)
+            visit.end()
+            paths, before = visit.changes(), state.untraced.get(key)
             if state.row_of(*key) is not None:
                 if paths:
                     state.handed_out.add(key)
@@ -157,17 +160,25 @@ class Watch:
             ties = self._ties if state.unhidden.isdisjoint(self._seen) else self.ties
             is_tied = ties is not None and ties.find(self._seen.union(self._groups))
             caches.note_parts(state, self._seen)
-            if self._is_fresh:
-                self._keep_whole(is_tied=is_tied)
+            if hidden and (is_tied or self._has_filled_a_part()):
+                self._keep_whole(hidden, hidden_visits)
             if ties:
                 ties.reveal()
-        for key, visit in hidden_visits.items():
-            if is_it(state.untraced.get(key, ()), visit.value):
-                state.untraced[key] = (visit.undo(),)
-            if key in self._groups:
-                self._groups[key].set_aside(state, key)
+        if hidden_visits:
+            self._undo({key: each for key, each in hidden_visits.items() if key not in self._used})
         for key, instance in self._inherited.items():
             self._compare(instance, key)
+
+    def _undo(self, visits: dict[Attribute, Visit]) -> None:
+        """Take back the changes of a linearizable read in the former values."""
+        state, groups = self._state, self._groups
+        for key, visit in visits.items():
+            if is_it(state.untraced.get(key, ()), visit.value):
+                state.untraced[key] = (visit.undo(has_aliases=key in groups),)
+        for group, key in {groups[key]: key for key in visits if key in groups}.items():
+            # All of them: one may have saved a part after its change through another.
+            if any(each.changes() for at, each in self._visits.items() if groups.get(at) is group):
+                group.set_aside(state, key)
 
     def _compare(self, instance: Stateful, key: Attribute) -> None:
         """Drop the former value of an attribute, unless calls need it."""
@@ -183,6 +194,9 @@ class Watch:
             if group and not spares_aliases:  # A call has reset it, but not its aliases.
                 group.set_aside(state, key)
             return
+        if group and spares_aliases and not group.is_intact(state, key):
+            # Instead of a setter's copy, which shares nothing with the aliases.
+            before = state.untraced[key] = (group.originals[state, key],)
         # Only then a copy: reads may know the former value by its identity.
         if visit and is_it(before, visit.value) and self._may_escape(key, visit.value, after):
             before = state.untraced[key] = (visit.former(),)
@@ -201,7 +215,7 @@ class Watch:
             advice.give(advice.warn_of_setter, state, key[0], self._setter, key[1])
         else:
             advice.give(advice.warn_of_read, state, *key)
-        if group and not spares_aliases:
+        if group and not (spares_aliases or aliases.is_aside(state, key)):
             group.set_aside(state, key)
 
     def _may_escape(self, key: Attribute, value: Any, after: tuple[Any, ...]) -> bool:
@@ -232,19 +246,53 @@ class Watch:
                 return True
         return False
 
-    def _keep_whole(self, *, is_tied: bool) -> None:
-        """Let plain reads see the whole cache of a linearizable read, if they see a part of it."""
+    def _hidden_values(self) -> dict[Attribute, tuple[Any, ...]]:
+        """Return the former values on which a linearizable read has run, with their aliases."""
         state = self._state
-        hidden = {key for key in self._seen if self._hides(key)}
+        return {
+            key: before
+            for key in aliases.with_aliases(state, self._seen)
+            if self._hides(key) and (before := state.untraced.get(key)) is not None
+        }
+
+    def _has_filled_a_part(self) -> bool:
+        state = self._state
         visible = (self._used.keys() & state.untraced.keys()) | (self._seen & state.handed_out)
-        if hidden and (is_tied or any(caches.is_filled(state, key) for key in visible)):
-            others = hidden.union(*caches.groups_of(state, hidden)) - self._seen
-            left: dict[Attribute, Any] = {
-                key: Saved(self._hidden.get(key, before)).copy
-                for key in hidden - state.from_setters
-                if (before := state.untraced.get(key)) is not None
-            }
-            publish.reset(state, set(filter(self._hides, others - state.from_setters)), left)
+        return any(caches.is_filled(state, key) for key in visible)
+
+    def _keep_whole(
+        self, hidden: dict[Attribute, tuple[Any, ...]], changed: Container[Attribute]
+    ) -> None:
+        """Let plain reads see the whole cache of a linearizable read, as they see a part of it.
+
+        They get its very values, as if it had been a plain read after a reset.
+        """
+        state, left = self._state, {}
+        parts = set().union(*caches.groups_of(state, set(hidden)))
+        others = set(filter(self._hides, parts - aliases.with_aliases(state, self._seen)))
+        for key in (hidden.keys() & state.untraced.keys()) - state.from_setters:
+            before = hidden[key]
+            after = tuple(map(unwrapped, self._hidden.get(key, before)))
+            is_same = is_it(after, *before) if before else not after
+            if is_same and key not in changed and state.untraced.get(key) is before:
+                others.add(key)
+            else:
+                left[key] = after
+        publish.reset(state, others - state.from_setters, left)
+        self._new_parts = None
+        for key in left:
+            self._use(state.objects[key[0]], key)
+        for key, after in left.items():
+            if not hidden[key] or aliases.is_aside(state, key):
+                continue
+            group, visit = self._groups.get(key), self._visits.get(key)
+            is_lost = key in changed or state.untraced.get(key) is not hidden[key]
+            if (group or visit) and (is_lost or self._may_escape(key, hidden[key][0], after)):
+                if group:
+                    group.set_aside(state, key)
+                elif visit and is_it(state.untraced.get(key, ()), visit.value):
+                    state.untraced[key] = (visit.former(),)
+                    state.read_aids.pop(key, None)
 
     def _save_aliases(self, key: Attribute) -> None:
         state = self._state
@@ -367,6 +415,7 @@ class Watch:
 
     def _use(self, instance: Stateful, key: Attribute) -> None:
         self._used[key] = instance
+        self._state.from_groups.discard(key)
         self._note_author(key)
 
     def _note_author(self, key: Attribute) -> None:

@@ -1,0 +1,162 @@
+"""Attributes that share parts behave in reads as in plain Python; calls get the initial values."""
+
+import random
+from dataclasses import dataclass
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+import raftd
+from raftd.objects.state import aliases, visits
+from raftd.objects.state.publish import empty_caches
+from raftd.objects.state.runner import run_read
+from tests.objects.test_former_values import Holder, _running
+
+pytestmark = pytest.mark.usefixtures("declared")
+
+NAMES = "_rows", "_same", "_index", "_first", "_ranks"
+UNSET = {}
+
+
+def _initial(tag):
+    rows = [[tag(number)] for number in range(4)]
+    values = rows, rows, dict(enumerate(rows)), rows[0], {row[0]: row[0].number for row in rows}
+    return dict(zip(NAMES, values, strict=True), _lazy=UNSET, _flag=False)
+
+
+def _add(o):
+    o._rows.append(row := [o._same[0][0]])
+    o._index[len(o._index)] = row
+
+
+def _fill(o):
+    if o._lazy is UNSET:
+        o._lazy = {"filled": True}
+    return o._lazy["filled"]
+
+
+def _flag(o):
+    o._flag = True
+
+
+def _extend(o):
+    o._first += [3]
+
+
+def _derive(o):
+    o._index = {**o._index, len(o._index): []}
+
+
+CHANGES = [
+    _add,
+    _extend,
+    _derive,
+    lambda o: o._first.append(1),
+    lambda o: o._index[1].append(2),
+    lambda o: o._rows[2].append(4),
+    lambda o: o._same.append(o._rows[3]),
+    lambda o: o._rows.append(o._same[3]),
+    lambda o: o._index.setdefault(len(o._index), []),
+]
+LOOKS = [
+    _fill,
+    _flag,
+    lambda o: o._lazy is UNSET or o._lazy["filled"],
+    lambda o: o._ranks[o._rows[1][0]],
+    *(lambda o, name=name: repr(getattr(o, name)) for name in NAMES),
+]
+
+
+def _run(steps, o):
+    return [repr(step(o)) for step in steps]
+
+
+def _shown(o):
+    return [repr(getattr(o, name)) for name in NAMES]
+
+
+def compare(member, seed):
+    @raftd.storable
+    @dataclass(eq=False)
+    class Tag:
+        number: int
+
+    class Root(Holder):
+        def __init__(self):
+            vars(self).update(_initial(Tag))
+
+    def new():
+        return SimpleNamespace(**_initial(Tag))
+
+    numbers, node, model = random.Random(seed), member(Root, 4), new()
+    state, root = node.machine.state, node.root
+    for _ in range(16):
+        kind = numbers.choice(["plain", "fresh", "fresh", "setter", "call", "snapshot"])
+        steps = numbers.choices(CHANGES + LOOKS[3 * (kind == "setter") :], k=numbers.randint(1, 4))
+        run, allowed = partial(_run, steps), [model]
+        if kind == "plain":
+            assert root.look(run) == run(model)
+        elif kind == "fresh":  # Plain reads get all of its changes or none.
+            allowed.append(new())
+            assert run_read(state, "look", [run], {}) == run(allowed[-1])
+        elif kind == "setter":
+            root.run = run
+            run(model)
+        elif kind == "call":
+            name = numbers.choice([*NAMES, "_lazy", "_flag"])
+            assert node.call("seen", name) == repr(getattr(new(), name))
+            allowed = [new()] if name in NAMES else [model, new()]
+        else:
+            empty_caches(state)
+            allowed.append(new())
+        found = _shown(SimpleNamespace(**object.__getattribute__(root, "__dict__")))
+        assert found in map(_shown, allowed)
+        model = next(each for each in allowed if _shown(each) == found)
+
+
+@pytest.mark.sample(20)
+@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("large_items", [6, 500])
+def test_reads_agree_with_plain_python(member, monkeypatch, large_items, seed):
+    monkeypatch.setattr(visits, "LARGE_ITEMS", large_items)
+    compare(member, seed)
+
+
+def _fresh(node, read):
+    return run_read(node.machine.state, "look", [read], {})
+
+
+def test_plain_reads_take_over_a_cursor_with_the_rest_of_a_cache(member):
+    (node := member(Holder, 4)).root._outer.append([1])
+    node.root.look(move := lambda o: setattr(o, "_inner", o._outer[1]))
+    _fresh(node, lambda o: (move(o), _flag(o)))
+    assert node.root._inner is node.root._outer[1]
+
+
+def test_a_setter_moves_a_cursor_and_a_call_resets_it(member):
+    (node := member(Holder, 4)).root._outer.append([1])
+    node.root.run = lambda o: setattr(o, "_inner", o._inner or o._outer[1])
+    assert node.call("seen", "_inner") == "[]"
+    assert node.root._inner is node.root._outer[0]
+
+
+def test_a_group_is_set_aside_twice_during_a_setter(member):
+    with _running(node := member(Holder, 4), "setter", lambda o: o._inner):
+        for _ in range(2):
+            node.root.look(lambda o: o._outer[0].append(1))
+            assert node.call("seen", "_inner") == "[]"
+    assert node.call("seen", "_outer") == "[[]]"
+
+
+def test_adding_to_a_large_alias_does_not_copy_the_group_again(member, monkeypatch):
+    (node := member(Holder, 4)).root._outer.extend(range(600))
+    _fresh(node, add := lambda o: o._outer.append(o._inner) or len(o._outer))
+    monkeypatch.delattr(aliases, "_copy_together")
+    assert [_fresh(node, add), _fresh(node, add), node.root.look(add)] == [602, 602, 603]
+
+
+def test_a_setter_sets_a_group_aside_during_a_read(member):
+    with _running(node := member(Holder, 4), "read", lambda o: o._inner):
+        node.root.run = lambda o: o._inner.append(1)
+    assert _fresh(node, lambda o: o._inner is o._outer[0])
