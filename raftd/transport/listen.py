@@ -1,5 +1,6 @@
 """Listening sockets, whose connections are accepted one by one."""
 
+import _socket
 import asyncio
 import errno
 import itertools
@@ -89,11 +90,11 @@ async def _next_connection(listener: socket.socket) -> tuple[socket.socket, Any]
 
 async def _listeners(host: str, port: int) -> list[socket.socket]:
     """Return listening sockets, one for each address of ``host``; ``::`` includes IPv4."""
-    targets: dict[tuple[socket.AddressFamily, Any], None]
-    # Not told by the flag: a wrapped resolver may ignore it, and then block the loop or fail.
+    targets: dict[tuple[int, Any], None]
     if is_ip_address(host):
         numeric = socket.AI_PASSIVE | socket.AI_NUMERICHOST
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=numeric)
+        # A program's wrapper of `socket.getaddrinfo` may block, fail or filter the address out.
+        found = _socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=numeric)
         targets = dict.fromkeys((family, address) for family, _, _, _, address in found)
     else:
         try:

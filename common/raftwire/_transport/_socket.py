@@ -84,7 +84,7 @@ def look_up(host: str, port: int, waiter: Waiter, *, yields: bool = True) -> Non
     start, getaddrinfo = _functions(is_green=is_green)
 
     def resolve() -> list[Address]:
-        found: list[Any] = getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        found: list[Any] = [*getaddrinfo(host, port, type=socket.SOCK_STREAM)]
         if not found:  # A wrapper may filter them, for example by family.
             raise socket.gaierror(socket.EAI_FAIL, "it has no address")
         return [(family, address) for family, _, _, _, address in found]

@@ -212,8 +212,9 @@ def test_the_error_of_a_wrapped_resolver_is_reported(kind, base, monkeypatch):
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
-def test_a_wrapped_resolver_may_leave_no_address(kind, monkeypatch):
-    monkeypatch.setattr(socket, "getaddrinfo", Mock(return_value=[]))
+@pytest.mark.parametrize("answer", [[], filter(None, [])], ids=["list", "iterator"])
+def test_a_wrapped_resolver_may_leave_no_address(kind, answer, monkeypatch):
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(return_value=answer))
     client = kind("http://filtered.test:1", timeout=DEADLINE)
     with pytest.raises(AdminError, match="does not resolve: it has no address"):
         client.status() if kind is Client else asyncio.run(client.status())

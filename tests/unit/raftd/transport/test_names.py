@@ -153,6 +153,12 @@ def test_any_failed_lookup_of_the_own_name_is_one_to_wait_for(monkeypatch, answe
         asyncio.run(listen("own.test:0", lambda *_: None))
 
 
+@pytest.mark.parametrize("answer", [socket.gaierror(socket.EAI_FAMILY, "Failed"), []])
+def test_listening_on_an_ip_address_needs_no_resolver(monkeypatch, answer):
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=[answer]))
+    assert asyncio.run(listen("127.0.0.1:0", lambda *_: None))
+
+
 @pytest.mark.parametrize("moved", [False, True])
 @pytest.mark.parametrize("removed", [False, True], ids=["snapshot", "probe by a removed node"])
 def test_a_linked_peer_is_reached_if_its_name_is_gone_or_has_moved(hosts, moved, removed):
