@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Container
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from raftd.telemetry.logger import Log
@@ -19,7 +19,7 @@ class Contact:
     heard: float  # When it was last heard from, in loop time.
     data_made_ms: int = 0  # The creation time of its data, from its last hello.
     connection: Connection | None = None
-    draining: Connection | None = None  # A replaced connection that is still read.
+    draining: list[Connection] = field(default_factory=list)  # Replaced, but still read.
     incarnation: int = 0
     replaced: int = 0  # Its previous incarnation.
     duplicate: int = 0  # The incarnation of a second process that runs under its id.
@@ -71,14 +71,11 @@ class Contacts(dict[int, Contact]):
         contact.connection, contact.incarnation = connection, incarnation
         if previous is None:
             return True
-        if contact.draining is not None:
-            older, contact.draining = contact.draining, None
-            older.hang_up()
         if present == incarnation:
             # For example this node's address has changed. The peer closes the old connection after
             # its last frame. Closing it here would lose those frames, and the client of a
             # forwarded proposal would never get its answer.
-            contact.draining = previous
+            contact.draining.append(previous)
             self._call_later(_REPLACED_SECONDS, _end_draining, contact, previous)
             return False
         if contact.replaced == incarnation:
@@ -86,24 +83,26 @@ class Contacts(dict[int, Contact]):
             contact.duplicate = present
             self._log.warning("two processes run as one node", peer=peer_id)
         contact.replaced = present
-        previous.hang_up()  # The peer has restarted, so anything left on it is stale.
+        stale, contact.draining = [*contact.draining, previous], []
+        for each in stale:  # The peer has restarted.
+            each.hang_up()
         return True
 
     def closed(self, peer_id: int, connection: Connection) -> bool:
         """Forget a closed connection; return whether the peer has none left."""
         if (contact := self.get(peer_id)) is None:
             return True
-        if contact.draining is connection:
-            contact.draining = None
+        if connection in contact.draining:
+            contact.draining.remove(connection)
         if contact.connection is connection:
-            # A peer that dials two addresses at once keeps the connection that came first.
-            contact.connection, contact.draining = contact.draining, None
+            # A peer that dials several addresses at once keeps the first that answers.
+            contact.connection = contact.draining.pop() if contact.draining else None
         if contact.connection is None:
             contact.duplicate = 0
         return contact.connection is None
 
 
 def _end_draining(contact: Contact, connection: Connection) -> None:
-    if contact.draining is connection:
-        contact.draining = None
+    if connection in contact.draining:
+        contact.draining.remove(connection)
         connection.hang_up()

@@ -1,5 +1,6 @@
-"""A peer that dials two addresses at once keeps either connection, and closes the other."""
+"""A peer that dials several addresses at once keeps any one connection, and closes the others."""
 
+from itertools import permutations
 from unittest.mock import Mock
 
 import pytest
@@ -29,23 +30,26 @@ def pass_time(timers):
         action(*arguments)
 
 
-def test_the_earlier_connection_stays_if_the_peer_closes_the_later(contacts, timers):
-    kept, closed = connect(contacts), connect(contacts)
-    assert not contacts.closed(2, closed)
+@pytest.mark.parametrize("order", [k for n in (2, 3, 4) for k in permutations(range(n))], ids=str)
+def test_a_connection_stays_if_the_peer_closes_the_others(contacts, timers, order):
+    connections = [connect(contacts) for _ in order]
+    kept, *others = (connections[k] for k in order)
+    for closed in others:
+        assert not contacts.closed(2, closed)
     pass_time(timers)
     assert contacts.connection(2) is kept
     kept.hang_up.assert_not_called()
 
 
 def test_a_replaced_connection_is_closed_in_the_end(contacts, timers):
-    replaced, kept = connect(contacts), connect(contacts)
+    *replaced, kept = (connect(contacts) for _ in range(3))
     pass_time(timers)
-    replaced.hang_up.assert_called_once()
+    assert [one.hang_up.call_count for one in replaced] == [1, 1]
     assert contacts.closed(2, kept)
     assert not contacts.connected()
 
 
 def test_a_connection_of_an_earlier_process_is_never_used_again(contacts):
-    oldest, _, restarted = connect(contacts), connect(contacts), connect(contacts, incarnation=2)
-    assert contacts.closed(2, restarted)
-    oldest.hang_up.assert_called_once()
+    earlier = [connect(contacts) for _ in range(3)]
+    assert contacts.closed(2, connect(contacts, incarnation=2))
+    assert [one.hang_up.call_count for one in earlier] == [1, 1, 1]

@@ -194,7 +194,7 @@ async def move_over() -> None:
     second, second_session = await connect(peers, 7)
     assert not first.hung_up, "forwarded proposals on it may not have been read"
     third, _ = await connect(peers, 7)
-    assert first.hung_up, "more than one old connection is open"
+    assert not first.hung_up, "a peer that dials three addresses at once keeps this one"
     assert not second.hung_up
     second_session.lost()
     first_session.lost()
