@@ -95,7 +95,8 @@ class Diagnosis:
         accepted = max(self._refusals.accepted_at(peer_id), heard)
         # A failed handshake names no node, so it is attributed only to one that fails in the same
         # way when it is dialed, or that has never connected.
-        if handshake_closed and (found := sightings.of_host(known, address)):
+        one_sided = [(witness, one) for witness, one in known if not one.code]
+        if handshake_closed and (found := sightings.of_host(one_sided, address)):
             return Explanation(_problem(sightings.sighting_in_words(*found), _TLS_DIFFERS), True)
         found = sightings.of_node(known, peer_id, now - accepted)
         if found is None and peer_id not in self._contacts and peer_id not in self._met:

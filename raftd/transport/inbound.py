@@ -27,6 +27,7 @@ from raftd.transport.tls import (
     Security,
     SecurityError,
     begins_with_tls,
+    is_other_protocol,
     why_not,
 )
 from raftwire import limits
@@ -122,22 +123,24 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Check the peer's credentials, then wait for its hello."""
         transport = cast(asyncio.Transport, transport)  # uvloop's are not subclasses of it.
+        is_plain = transport.get_extra_info("ssl_object") is None
         try:
-            if transport.get_extra_info("ssl_object") is None:
+            if is_plain:
                 refuse_other_users(transport)
             self._admission = self._inbound.security.admit(transport, 0, self.abort)
         except SecurityError as error:
             self._inbound.count(error.reason, str(error), self.peer)
             if self._inbound.security.server is not None and error.reason != CLOSED:
-                self.tls_failed(str(error))
+                self.tls_failed(str(error), one_sided=is_plain)
             transport.abort()
             return
         self._transport = transport
         tune(transport)
 
-    def tls_failed(self, reason: str) -> None:
+    def tls_failed(self, reason: str, *, one_sided: bool) -> None:
         """Record that the other end does not use TLS as this node does."""
-        self._inbound.refusals.tls_failed(self.source, reason, asyncio.get_running_loop().time())
+        now = asyncio.get_running_loop().time()
+        self._inbound.refusals.tls_failed(self.source, reason, now, one_sided=one_sided)
 
     @property
     def host(self) -> str:
@@ -173,7 +176,7 @@ class Connection(asyncio.Protocol):
             return False  # The connection was refused.
         if not self._decoder.pending_bytes and (other := _other_protocol(data)):
             if data.startswith(_TLS_RECORD):
-                self.tls_failed("it uses TLS, and that member does not")
+                self.tls_failed("it uses TLS, and that member does not", one_sided=True)
             self.close("other_protocol", other)
             return False
         return True
@@ -438,7 +441,7 @@ class Inbound:
         except Exception as error:
             self.count("tls", why_not(error), connection.peer)
             if self.security.server is not None:
-                connection.tls_failed(why_not(error))
+                connection.tls_failed(why_not(error), one_sided=is_other_protocol(error))
             self.forget(connection)
             sock.close()
 

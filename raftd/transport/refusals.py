@@ -37,7 +37,7 @@ class Refusals:
     def __init__(self) -> None:
         # Each with its loop time.
         self.nodes: dict[int, tuple[float, Sighting]] = {}
-        self.hosts: dict[str, tuple[float, Sighting]] = {}
+        self.hosts: dict[tuple[str, str], tuple[float, Sighting]] = {}
         self._accepted: dict[int, float] = {}
 
     def hello_answered(self, node_id: int, reply: HelloReply, now: float) -> None:
@@ -50,9 +50,16 @@ class Refusals:
             seen = Sighting(node_id=node_id, code=reply.code, refusal=reply.message, advice=advice)
             _remember(self.nodes, node_id, (now, seen))
 
-    def tls_failed(self, host: str, reason: str, now: float) -> None:
-        """Record that a connection from ``host`` failed because of TLS, or the lack of it."""
-        _remember(self.hosts, host, (now, Sighting(host=host, refusal=reason, advice=_TLS_ADVICE)))
+    def tls_failed(self, host: str, reason: str, now: float, *, one_sided: bool) -> None:
+        """Record that a connection from ``host`` failed because of TLS, or the lack of it.
+
+        Args:
+            one_sided: Only one end uses TLS. Other failures do not replace this record, because
+                port checks and dials that have lost their race abandon handshakes too.
+        """
+        code = "" if one_sided else Code.CONNECT.value
+        seen = Sighting(host=host, code=code, refusal=reason, advice=_TLS_ADVICE)
+        _remember(self.hosts, (host, code), (now, seen))
 
     def accepted_at(self, node_id: int) -> float:
         """Return when a hello of this node was last accepted; -inf if never."""

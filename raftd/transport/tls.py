@@ -315,6 +315,13 @@ def _certificate(transport: asyncio.BaseTransport) -> dict[str, Any]:
     return found
 
 
+def is_other_protocol(error: BaseException) -> bool:
+    """Return whether a handshake has failed because the other end sent no TLS record."""
+    # The reason depends on the bytes, and on the version of OpenSSL.
+    reasons = "WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"
+    return getattr(error, "reason", None) in reasons
+
+
 def why_not(error: BaseException) -> str:
     """Describe a failed TLS handshake."""
     if isinstance(error, (TimeoutError, ConnectionAbortedError)):

@@ -13,12 +13,15 @@ import weakref
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from raftctl.ports import free_port
 from raftd.config.daemon_config import DaemonConfig, load
+from raftd.membership.contacts import Contacts
+from raftd.membership.diagnosis import Diagnosis
 from raftd.transport.dial import dial
 from raftd.transport.inbound import Connection, Inbound, Session
 from raftd.transport.tls import PLAINTEXT, Security, SecurityError, name_in
@@ -108,6 +111,14 @@ class Listening:
         mine = Expectations(node_id=node_id, cluster_id=CLUSTER_ID, incarnation=node_id)
         dialer, _ = await dial(self.address, mine, Hello.RAFT, to, security=security)
         dialer.abort()
+
+    def blames_plaintext(self) -> bool:
+        """Return whether a member whose port closes handshakes is said to run without TLS."""
+        diagnosis = Diagnosis(Mock(), self.inbound.refusals, Contacts(Mock(), Mock()), met={3})
+        now = max(at for at, _ in self.inbound.refusals.hosts.values())
+        diagnosis.node = Mock(id=1, loop=Mock(time=lambda: now))
+        diagnosis.conditions = Mock(sightings=list)
+        return diagnosis.explain(3, "proxy.test:1", handshake_closed=True) is not None
 
     async def refused(self, reason: str) -> str:
         """Wait until a connection was refused for a reason; return the details."""
@@ -207,6 +218,12 @@ def test_refused_certificates(
                 await listening.dial(attacker)
             said = await listening.refused("tls")
             assert not listening.members.hellos
+            assert listening.blames_plaintext() == (case == "plaintext")
+            # An abandoned handshake changes nothing about that.
+            _, writer = await asyncio.open_connection(*listening.address.split(":"))
+            writer.close()
+            await until(lambda: listening.inbound.refused["tls"] == 2)
+            assert listening.blames_plaintext() == (case == "plaintext")
             # A correct peer is still accepted.
             await listening.dial(tls(good, 2))
             assert [hello.node_id for hello in listening.members.hellos] == [2]
