@@ -76,7 +76,7 @@ class State:
         self.from_groups: set[Attribute] = set()  # Those that were copied with their aliases.
         self.unhidden: set[Attribute] = set()  # Those that linearizable reads see all the same.
         self.tied_properties: set[Attribute] = set()  # Cached ones that were filled with those.
-        self.traces: dict[Attribute, Any] = {}  # For some of those; see `visits.Trace`.
+        self.traces: dict[Attribute, Any] = {}  # For some of those; see `traces.Trace`.
         self.caches: dict[Attribute, set[Attribute]] = {}  # See `caches.note_parts`.
         self.deleted_names: dict[str, list[str]] = {}  # By path; see `caches.note_deletion`.
         self.read_aids: dict[Attribute, Any] = {}  # See `visits.Aids`.

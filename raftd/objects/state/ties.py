@@ -10,8 +10,8 @@ from raftd.objects.state import advice, aliases
 from raftd.objects.state.caches import groups_of, is_filled, survives_reset
 from raftd.objects.state.private import belongs_to_process, is_watched, present, shared_in
 from raftd.objects.state.state import Attribute, State
+from raftd.objects.state.traces import Trace
 from raftd.objects.state.unsaved import Unsaved, outline
-from raftd.objects.state.visits import Trace
 
 
 class Ties:

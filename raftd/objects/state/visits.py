@@ -146,33 +146,6 @@ def _is_constant(value: Any) -> bool:
     return all(map(_is_constant, value)) if isinstance(value, tuple) else not can_change(value)
 
 
-class Trace:
-    """The parts of a value that changed during a read, as the reads since have left them.
-
-    Of a large part only the length is kept, so that a read still costs what it uses.
-
-    Attributes:
-        is_shared: The program changes the value too, so it may have made the first change.
-    """
-
-    def __init__(self, value: Any, paths: list[Path], *, is_shared: bool) -> None:
-        self._value, self._paths, self.is_shared = value, [*{(), *paths}], is_shared
-        self._left = Saved(self._sample())
-
-    def _sample(self) -> list[Any]:
-        parts = (_part_at(self._value, path) for path in self._paths)
-        return [len(part) if is_large(part) else part for part in parts]
-
-    def check_shared(self) -> bool:
-        """Bring `is_shared` up to date, between two reads; return it."""
-        self.is_shared = self.is_shared or not self._left.matches(self._sample())
-        return self.is_shared
-
-    def after_read(self) -> None:
-        if not (self.is_shared or self._left.matches(sample := self._sample())):
-            self._left = Saved(sample)
-
-
 class Visit:
     """One read of one attribute.
 
@@ -249,7 +222,7 @@ class Visit:
 
     def save_item(self, path: Path, container: Any) -> None:
         """Keep the item of a large container that is about to be replaced."""
-        item = _part_at(container, path[-1:])
+        item = part_at(container, path[-1:])
         self._past.items.setdefault(id(container), (container, {}))[1].setdefault(path[-1], item)
         self.save(path, item)
 
@@ -295,7 +268,7 @@ class Visit:
         return [
             path
             for path, (_, before) in self._saved.items()
-            if not before.matches(_part_at(self.value, path))
+            if not before.matches(part_at(self.value, path))
         ]
 
     def undo(self, *, has_aliases: bool) -> Any:
@@ -310,7 +283,7 @@ class Visit:
                 aids.has_shared_parts = not all(map(_is_constant, repeated_parts(value)))
             return value
         for path, (part, before) in reversed(self._saved.items()):
-            parent, item = _part_at(self.value, path[:-1]), part if is_intact else before.copy
+            parent, item = part_at(self.value, path[:-1]), part if is_intact else before.copy
             _set_item(type(parent), parent, path[-1], item)
             if (stand_in := self._lent.get(id(parent))) is not None:
                 stand_in._hold(path[-1], item)
@@ -351,7 +324,7 @@ def _has_large_object(value: Any) -> bool:
     return sum(len(part) if type(part) in _STAND_INS else 1 for part in parts) > LARGE_ITEMS
 
 
-def _part_at(value: Any, path: Path) -> Any:
+def part_at(value: Any, path: Path) -> Any:
     try:
         for key in path:
             if isinstance(value, set):

@@ -21,13 +21,13 @@ from raftd.objects.state.base import (
 from raftd.objects.state.equality import are_equal, is_it
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.ties import Ties, serves_process
+from raftd.objects.state.traces import Trace
 from raftd.objects.state.unsaved import Unsaved, outline
 from raftd.objects.state.visits import (
     LARGE_ITEMS,
     Aids,
     Saved,
     StandIn,
-    Trace,
     Visit,
     can_change,
     is_large,
