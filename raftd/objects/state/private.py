@@ -641,7 +641,8 @@ class _Saver(_Copier):
     ) -> None:
         super().__init__("", lambda instance: instance, False)
         self.classes: set[type] = set()
-        self._is_in_declared = False
+        self.declared: list[Any] = []  # The outermost instances of declared classes.
+        self.has_skipped = self._is_in_declared = False
         self._earlier, self._undone = earlier, undone
 
     def copy(self, value: Any) -> Any:
@@ -662,10 +663,13 @@ class _Saver(_Copier):
     def _object(self, value: Any) -> Any:
         outer = self._is_in_declared
         if not (outer or is_watched(type(value))):
+            self.has_skipped |= type(value) is not object
             return value
         if type(value) not in _COLLECTIONS:
             self.classes.add(type(value))
         self._is_in_declared = outer or type(value) in classes.BY_TYPE  # Hooks may store any part.
+        if self._is_in_declared and not outer:
+            self.declared.append(value)
         kind: Any = type(value)
         try:
             if (base := subclasses.base_of(kind)) is None:
@@ -688,5 +692,8 @@ def save(
     """
     saver = _Saver(copies, undone)
     result = saver.copy(value)
+    if saver.has_skipped and (declared := saver.declared):
+        saver = _Saver(copies, undone)
+        result = saver.copy((declared, value))[1]  # Those first: they may hold a skipped object.
     copies.update(saver._done)
     return result, saver.classes
