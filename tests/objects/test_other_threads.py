@@ -431,7 +431,7 @@ def test_a_read_is_undoing_its_additions_while_a_call_needs_the_former_value():
             return 1
 
     value = OrderedDict.fromkeys(range(600))
-    visit = Visit(value, Aids())
+    visit = Visit(value, Aids(), {})
     lent, key = visit.lend((), value), Key()
     lent["first"] = lent[key] = 1
     due.append(key)

@@ -3,6 +3,7 @@
 import random
 from dataclasses import dataclass
 from functools import partial
+from itertools import permutations
 from types import SimpleNamespace
 
 import pytest
@@ -160,3 +161,70 @@ def test_a_setter_sets_a_group_aside_during_a_read(member):
     with _running(node := member(Holder, 4), "read", lambda o: o._inner):
         node.root.run = lambda o: o._inner.append(1)
     assert _fresh(node, lambda o: o._inner is o._outer[0])
+
+
+class Views(Holder):
+    def __init__(self):
+        self._left, self._right, self._memo = [0], [1], [2]
+        self._rows = [self._left, self._right]
+        self._has_left = self._has_right = self._has_memo = False
+
+
+def _view(name, o):
+    if not getattr(o, f"_has{name}"):
+        setattr(o, name, [*getattr(o, name), "filled"])
+        setattr(o, f"_has{name}", True)
+    assert getattr(o, name)[1:] == ["filled"]
+
+
+EVENTS = {
+    "left": lambda node: node.root.look(partial(_view, "_left")),
+    "right": lambda node: node.root.look(partial(_view, "_right")),
+    "change": lambda node: node.root.look(lambda o: o._rows.append(1)),
+    "call": lambda node: node.call("seen", "_has_left"),
+    "take over": lambda node: _fresh(node, lambda o: (o._has_left, _flag(o))),
+    "both": lambda node: _fresh(node, lambda o: (o._rows.append(1), o._has_memo)),
+}
+
+
+@pytest.mark.parametrize("last", ["call", "take over", "both"])
+def test_a_flag_is_reset_with_its_alias(member, last):
+    for events in permutations(["left", "right", "change", last]):
+        (node := member(Views, 4)).root.look(partial(_view, "_memo"))
+        for event in (*events, "right", "left"):
+            EVENTS[event](node)
+
+
+@pytest.mark.parametrize("is_fetched_first", [False, True])
+def test_a_built_in_function_reads_a_large_alias(member, is_fetched_first):
+    class Root(Holder):
+        def __init__(self):
+            self._seen = set(range(600))
+            self._sets = [self._seen]
+
+    def add(number, o):
+        assert not is_fetched_first or o._sets[0]
+        o._seen.add(number)
+        return max(set(o._sets[0]))
+
+    node = member(Root, 4)
+    assert [_fresh(node, partial(add, number)) for number in (700, 701, 702)] == [700, 701, 702]
+
+
+@pytest.mark.parametrize("are_aliases", [False, True])
+def test_an_undeclared_object_is_inside_a_declared_one_and_outside(member, are_aliases):
+    @raftd.storable
+    @dataclass
+    class Box:
+        items: list
+
+    class Root(Holder):
+        def __init__(self):
+            items = [SimpleNamespace(count=0)]
+            self._pair = [None if are_aliases else items, Box(items)]
+            # Many, since a group is copied in any order.
+            vars(self).update({f"_items{number}": items for number in range(30 * are_aliases)})
+
+    before = (node := member(Root, 4)).call("seen", "_pair")
+    node.root.look(lambda o: setattr(o._pair[1].items[0], "count", 1))
+    assert node.call("seen", "_pair") == before

@@ -186,8 +186,9 @@ class Group:
                 part[holder, alias] = saved
         self._was_set_aside = True
         is_setters, trace = changed in state.from_setters, state.traces.get(changed)
-        for copies in map(_copy_together, parts.values()):
-            for (holder, alias), copy in copies.items():
+        for (holder, _), part in parts.items():
+            copies = _copy_together(part)
+            for (_, alias), copy in copies.items():
                 # Otherwise a call or the program has given it another value.
                 if alias in holder.untraced or self.is_intact(holder, alias):
                     holder.untraced[alias], holder.traces[alias] = (copy,), trace
@@ -200,3 +201,4 @@ class Group:
             if len(copies) > 1:
                 _assign({_Alias(weakref.ref(at[0]), at[1], id(copies[at])) for at in copies})
                 _Backup(copies, self.saved)
+                holder.join_caches({alias for _, alias in copies})  # A reset takes all of them.

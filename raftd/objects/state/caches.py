@@ -130,19 +130,6 @@ def note_deletion(state: State, instance: Stateful, key: Attribute) -> None:
     state.deleted_names[path] = [*others, name]
 
 
-def groups_of(state: State, keys: set[Attribute]) -> list[set[Attribute]]:
-    """Return the parts of each cache that has one of these attributes, once for each cache."""
-    return list({id(group): group for group in map(state.caches.get, keys) if group}.values())
-
-
-def note_parts(state: State, used: set[Attribute]) -> None:
-    """Note that the attributes which one read has used are one cache, as far as they are filled."""
-    keys = set(filter(state.may_differ, aliases.with_aliases(state, used)))
-    group = keys.union(*groups_of(state, keys))
-    if len(group) > 1:
-        state.caches.update(dict.fromkeys(group, group))
-
-
 def is_filled(state: State, key: Attribute) -> bool:
     """Return whether the program's object has another value than a call would get."""
     row = state.row_of(*key)
@@ -168,7 +155,7 @@ def holders(state: State, keys: set[Attribute]) -> set[Attribute]:
 def whole(state: State, keys: set[Attribute]) -> set[Attribute]:
     """Return these attributes, and the other parts of the caches of those that are filled."""
     found = set(keys := aliases.with_aliases(state, keys))
-    if not (groups := groups_of(state, keys)):
+    if not (groups := state.caches_of(keys)):
         return found
     left = (set(left_by_reads(state)) - state.from_setters) | state.handed_out
     left |= state.tied_properties

@@ -77,7 +77,7 @@ class State:
         self.unhidden: set[Attribute] = set()  # Those that linearizable reads see all the same.
         self.tied_properties: set[Attribute] = set()  # Cached ones that were filled with those.
         self.traces: dict[Attribute, Any] = {}  # For some of those; see `traces.Trace`.
-        self.caches: dict[Attribute, set[Attribute]] = {}  # See `caches.note_parts`.
+        self.caches: dict[Attribute, set[Attribute]] = {}  # See `join_caches`.
         self.deleted_names: dict[str, list[str]] = {}  # By path; see `caches.note_deletion`.
         self.read_aids: dict[Attribute, Any] = {}  # See `visits.Aids`.
         self.aliases: dict[Attribute, set[Any]] = {}  # See `aliases`.
@@ -113,6 +113,16 @@ class State:
         for watch in list(self.watches):
             value = watch.former(key, value)
         return value
+
+    def caches_of(self, keys: set[Attribute]) -> list[set[Attribute]]:
+        """Return the parts of each cache that has one of these attributes, once for each cache."""
+        return list({id(parts): parts for parts in map(self.caches.get, keys) if parts}.values())
+
+    def join_caches(self, keys: set[Attribute]) -> None:
+        """Make one cache of these attributes, and of the caches that they are in."""
+        parts = keys.union(*self.caches_of(keys))
+        if len(parts) > 1:
+            self.caches.update(dict.fromkeys(parts, parts))
 
     def forget(self, key: Attribute) -> None:
         """Drop what reads have noted about an attribute that no longer exists."""

@@ -7,7 +7,7 @@ from typing import Any
 
 from raftd.objects.format.codec import is_scalar
 from raftd.objects.state import advice, aliases
-from raftd.objects.state.caches import groups_of, is_filled, survives_reset
+from raftd.objects.state.caches import is_filled, survives_reset
 from raftd.objects.state.private import belongs_to_process, is_watched, present, shared_in
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.traces import Trace
@@ -87,7 +87,7 @@ class Ties:
         """Let later linearizable reads see all parts of the cache that `find` has found."""
         state = self._state
         if found := (self._unhidden | self._kept) - state.unhidden:
-            parts = found.union(*groups_of(state, found))
+            parts = found.union(*state.caches_of(found))
             state.unhidden |= parts.intersection(state.untraced) - state.from_setters
         for key in self._kept:
             state.traces[key] = Trace(None, [], is_shared=True)

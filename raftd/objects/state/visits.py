@@ -57,6 +57,9 @@ _NOT_PASSED_ON: Final = frozenset(
 Path = tuple[Any, ...]
 """The keys and indexes that lead from an attribute's value to a part of it."""
 
+Lenders = dict[int, tuple["Visit", Path, Any]]
+"""By the id of a large container: the visit that has lent its stand-in, its path, and itself."""
+
 
 class _Past:
     """The parts of a value before a read; by id, since several keys may lead to one."""
@@ -150,12 +153,16 @@ class Visit:
     """One read of one attribute.
 
     Args:
+        lenders: Shared with the visits of its aliases; a second stand-in would miss changes.
         can_reload: The value is stored, so the whole of it need not be saved.
     """
 
-    def __init__(self, value: Any, aids: Aids, *, can_reload: bool = False) -> None:
+    def __init__(
+        self, value: Any, aids: Aids, lenders: Lenders, *, can_reload: bool = False
+    ) -> None:
         self.value = value
         self.aids = aids
+        self._lenders = lenders
         self._can_reload = can_reload
         self._has_compared = self._is_withdrawn = False
         self._saved: dict[Path, tuple[Any, Saved]] = {}  # A part, and a copy from before its use.
@@ -166,6 +173,8 @@ class Visit:
         """Return a part of the value, or its stand-in."""
         if not can_change(part):
             return part
+        if (first := self._lenders.get(id(part))) and first[0] is not self:
+            return first[0].lend(first[1], part)
         if id(part) in self._lent:
             self._lent[id(part)]._take_back()
         if path and () not in self._saved and self._is_scan(path):
@@ -186,6 +195,7 @@ class Visit:
             if not set.__eq__(part, found):
                 found._fill()
         found._visit, found._has_inner, self._lent[id(part)] = self, False, found
+        self._lenders[id(part)] = self, path, part
         if type(part) is list and not self._can_reload:
             for first in part[:1]:  # ``heappop`` hands it out unseen.
                 if can_change(first) and not is_large(first):
@@ -257,6 +267,7 @@ class Visit:
         return True
 
     def end(self) -> None:
+        self._lenders.clear()  # The cycle would keep the value alive.
         self.take_back()
         for stand_in in self._lent.values():
             path, stand_in._visit = stand_in._path, None

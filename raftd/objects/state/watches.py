@@ -26,6 +26,7 @@ from raftd.objects.state.unsaved import Unsaved, outline
 from raftd.objects.state.visits import (
     LARGE_ITEMS,
     Aids,
+    Lenders,
     Saved,
     StandIn,
     Visit,
@@ -62,6 +63,7 @@ class Watch:
         "_inherited",
         "_is_ending",
         "_is_fresh",
+        "_lenders",
         "_new_parts",
         "_outer",
         "_seen",
@@ -87,6 +89,7 @@ class Watch:
         self._hidden: dict[Attribute, tuple[Any, ...]] = {}  # What it has assigned to the others.
         self._inherited: dict[Attribute, Stateful] = {}  # See `_hand_over`.
         self._groups: dict[Attribute, aliases.Group] = {}
+        self._lenders: dict[aliases.Group | Attribute, Lenders] = {}
         self._new_parts: dict[int, Any] | None = None  # See `_may_escape`.
 
     def __enter__(self) -> None:
@@ -159,7 +162,7 @@ class Watch:
         if (self._ties or len(self._seen) > 1) and not self._setter:
             ties = self._ties if state.unhidden.isdisjoint(self._seen) else self.ties
             is_tied = ties is not None and ties.find(self._seen.union(self._groups))
-            caches.note_parts(state, self._seen)
+            state.join_caches(set(filter(state.may_differ, self._seen)))
             if hidden and (is_tied or self._has_filled_a_part()):
                 self._keep_whole(hidden, hidden_visits)
             if ties:
@@ -251,7 +254,7 @@ class Watch:
         state = self._state
         return {
             key: before
-            for key in aliases.with_aliases(state, self._seen)
+            for key in aliases.with_aliases(state, self._seen).union(self._groups)
             if self._hides(key) and (before := state.untraced.get(key)) is not None
         }
 
@@ -268,9 +271,10 @@ class Watch:
         They get its very values, as if it had been a plain read after a reset.
         """
         state, left = self._state, {}
-        parts = set().union(*caches.groups_of(state, set(hidden)))
-        others = set(filter(self._hides, parts - aliases.with_aliases(state, self._seen)))
-        for key in (hidden.keys() & state.untraced.keys()) - state.from_setters:
+        used = aliases.with_aliases(state, self._seen)  # This read may have set them aside.
+        taken = used.intersection(hidden)
+        others = set(filter(self._hides, set().union(*state.caches_of(taken)) - used))
+        for key in taken.intersection(state.untraced) - state.from_setters:
             before = hidden[key]
             after = tuple(map(unwrapped, self._hidden.get(key, before)))
             is_same = is_it(after, *before) if before else not after
@@ -387,7 +391,8 @@ class Watch:
     def visit(self, key: Attribute, value: Any, *, can_reload: bool = False) -> Any:
         if key not in self._visits:
             aids = self._state.read_aids.setdefault(key, Aids())
-            self._visits[key] = Visit(value, aids, can_reload=can_reload)
+            lenders = self._lenders.setdefault(self._groups.get(key, key), {})
+            self._visits[key] = Visit(value, aids, lenders, can_reload=can_reload)
         if (lent := self._visits[key].lend((), value)) is not value:
             representers.register(StandIn, unwrapped)
         return lent
