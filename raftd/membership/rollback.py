@@ -126,11 +126,11 @@ async def _require_no_longer_log(node: RaftLoop, deadline: float) -> None:
 
 
 class StrandedRollback:
-    """Finishes an abort whose entry only new voters hold.
+    """Finishes an abort whose entry only new voters or learners hold.
 
     Those count by the old voters alone, so they do not campaign, and their longer logs refuse
     every old voter that still needs their votes. An old voter therefore campaigns for the rollback.
-    One with an incomplete log may have to wait for their entries; then a new voter campaigns.
+    One with an incomplete log may have to wait for their entries; then a holder campaigns.
     """
 
     def __init__(self, node: RaftLoop) -> None:
@@ -147,7 +147,7 @@ class StrandedRollback:
             self._soon(self._campaign)
         # Release 0.3.0 reports no last index, and would vote without the other new voters' reports.
         elif report.incomplete and report.last_index and peer_id in old and self._is_stranded():
-            self._soon(self._campaign_as_new_voter)
+            self._soon(self._campaign_as_holder)
 
     def _soon(self, campaign: Callable[[], None]) -> None:
         node, now = self._node, self._node.loop.time()
@@ -164,10 +164,10 @@ class StrandedRollback:
 
     def _is_stranded(self) -> bool:
         node = self._node
-        is_new = node.id not in node.raft.prs.configuration.voters and not node.cluster.outside
-        return is_new and bool(node.unapplied("ROLLBACK"))
+        is_other = node.id not in node.raft.prs.configuration.voters and not node.cluster.outside
+        return is_other and bool(node.unapplied("ROLLBACK"))
 
-    def _campaign_as_new_voter(self) -> None:
+    def _campaign_as_holder(self) -> None:
         node, raft = self._node, self._node.raft
         if self._is_stranded() and self._is_leaderless() and raft.ticks >= raft.lease_granted_until:
             with contextlib.suppress(AdminError):

@@ -46,7 +46,7 @@ class Case(NamedTuple):
     loss: str
     voters: str  # The ids of the new voters.
     joined: str  # As "learners", or "forced": by Begin, so that the Rollback leaves them out.
-    holders: str  # "one", "two" or "all" of the other nodes have the Rollback.
+    holders: str  # "one", "two" or "all" of the other nodes have the Rollback, or a "learner".
     others: str  # Their logs are "intact" or "torn".
     # "together", "holder_last" or "holder_first"; or together, and "twice" (a power cut at the
     # election), with an "abort" at once, or with a "learner" that has all that the leaders sent.
@@ -57,7 +57,9 @@ class Case(NamedTuple):
 
     def is_possible(self):
         if self.author in OVERRULED:
-            return len(self.voters) == 3 and self.holders == "one"
+            return len(self.voters) == 3 and self.holders in ("one", "learner")
+        if self.holders == "learner":
+            return self.restart != "learner"
         if self.holders == "two":
             return self.voters == "234"
         return len(self.voters) == 3 or (self.holders == "one" and self.restart != "holder_first")
@@ -70,7 +72,7 @@ CASES = [
         losses,
         ("2", "12", "123", "234"),
         ("learners", "forced"),
-        ("one", "two", "all"),
+        ("one", "two", "all", "learner"),
         ("intact", "torn"),
         ("together", "holder_last", "holder_first", "twice", "abort", "learner"),
     )
@@ -85,7 +87,7 @@ class Story:
         self.run, self.case, self.nodes = run, case, run.world.nodes
         self.voters = [*map(int, case.voters)]
         self.new = sorted({*self.voters} - {1})
-        self.learners = [5] if case.restart == "learner" else []
+        self.learners = [5] if "learner" in (case.holders, case.restart) else []
         self.unused = self.nodes.keys() - {1, *self.new, *self.learners}
         for node_id in self.unused:
             run.kill(node_id)
@@ -170,8 +172,12 @@ class Story:
             run.sever(apart([1], [leader]))
             self.nodes[1].raft.promotable = lambda: False  # So that a new voter leads next.
         self.propose(leader)
-        holder = max(leader, 2)
-        receivers = ("one", "two", "all").index(self.case.holders)
+        if self.case.holders == "learner":
+            holder, receivers = 5, 0
+            self.nodes[leader].engine._flush = lambda: None
+            run.sever(apart([holder], {1, *self.new} - {leader}))
+        else:
+            holder, receivers = max(leader, 2), ("one", "two", "all").index(self.case.holders)
         run.sever(apart([leader], sorted({*self.new} - {holder})[receivers:]))
         self.end_change(leader, Change.ABORT)
         run.wait(150.0)
@@ -202,7 +208,10 @@ class Story:
         late = {"holder_last": {holder}, "holder_first": {*self.new} - {holder}}
         if case.restart in late:
             run.mend_all(but=self.unused | late[case.restart])
-            run.serves(6000.0)
+            if case.restart == "holder_first" and case.author not in OVERRULED:
+                assert run.serves(20_000.0)
+            else:
+                run.serves(6000.0)
         elif case.restart == "twice":
             run.mend_all(but=self.unused)
             assert run.wait(20_000.0, run.world.leader)
@@ -320,6 +329,8 @@ def test_a_longer_log_without_the_rollback_does_not_block_an_old_voter_before_be
     "name",
     [
         "old-begin-12-forced-one-torn-twice",
+        "old-torn-12-learners-learner-intact-holder_first",
+        "successor-write-123-forced-learner-torn-holder_first",
         "reelected-torn-2-learners-one-intact-together",
         "repeated-term-123-forced-one-intact-holder_first",
     ],
