@@ -85,8 +85,6 @@ class LostEntries:
         self._ends: dict[int, _Place] = {}
         self._voters_of: dict[int, set[int]] = {}
         self._last_entries: dict[int, _Place] = {}  # As members report them, also if complete.
-        # The latest unapplied Rollback that a peer has reported, and the end in that report.
-        self._rollback = _Place(0, 0), _Place(0, 0)
         # While it is incomplete: the last heartbeat's term, and the commit index that it claims.
         self._claimed = _Place(0, 0)
         self._disproof = ""  # Why this log is known to differ from that leader's up to there.
@@ -229,9 +227,6 @@ class LostEntries:
     def longer_logs(self) -> list[int]:
         """Return the peers that have reported a log with writes that this one may have lost."""
         own = self._place(self._raft.raft_log.last_index())
-        rollback, reported = self._rollback
-        if own >= reported:
-            own = max(own, rollback)  # The Rollback itself is no write.
         return sorted(peer_id for peer_id, end in self._ends.items() if end > own)
 
     def has_longer_rival(self) -> bool:
@@ -352,8 +347,6 @@ class LostEntries:
         if self._has_space_for(peer_id):
             self._ends[peer_id] = self._reported_end(peer_id, report)
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])
-            rollback = _Place(report.rollback_term, report.rollback_index)
-            self._rollback = max(self._rollback, (rollback, self._ends[peer_id]))
         if self._enough is not None and peer_id == self._raft.leader_id:
             self._compare_with_claim(report.term, _Place(report.term, report.index))
         if report.incomplete and peer_id in self._raft.prs.progress:

@@ -14,6 +14,7 @@ from tests.harness.disk import KEEP_ALL
 from tests.simulation.combined.hosts import cut_power
 from tests.simulation.operating.commands import ask
 from tests.simulation.test_combined import apart, change, cluster, done, heal, lose_sector
+from tests.simulation.test_final_answers import withhold_commits
 
 __all__ = ["cluster"]
 
@@ -313,6 +314,25 @@ def test_a_lagging_holder_reports_the_same_end_as_a_current_one(cluster, backlog
     one, other = (node.engine.lost_entries.report() for node in (current, lagging))
     assert one.rollback_index == other.rollback_index > 0
     assert one.index == other.index
+
+
+def test_a_rollback_that_one_member_has_applied_is_not_replaced(cluster):
+    run = cluster(1)
+    old, current, holder = (run.world.nodes[k] for k in (1, 2, 3))
+    story = Story(run, Case("old", "write", "123", "learners", "all", "intact", "together"))
+    story.begin()
+    run.wait(3000.0)
+    withhold_commits(holder.raft)
+    old.note_end()
+    done(run, 1, kind=Change.ABORT)
+    assert run.wait(1000.0, lambda: current.applied == holder.disk.platter.last == old.applied)
+    story.cut_all()
+    story.damage_old_voter()
+    run.mend_all(but=story.unused)
+    holder.raft.hup = lambda **_: False  # So that the old voter has the first chance.
+    run.wait(6000.0, run.world.leader)
+    del holder.raft.hup
+    assert run.serves(20_000.0)
 
 
 def test_an_overruled_rollback_does_not_hide_the_reports_of_a_later_one(cluster):
