@@ -98,6 +98,7 @@ class Receiver:
         keepalive = asyncio.create_task(session.send_keepalives())
         try:
             manifest = _parse_offer(session, (await session.next("offer")).offer)
+            session.wire.may_idle = True
             if not session.repairs:
                 await self._displace_repair()
             code, reason = Code.SNAPSHOT_BUSY, self._admit(session, manifest)
@@ -124,6 +125,7 @@ class Receiver:
                 self._node.fail(error)
         finally:
             keepalive.cancel()
+            session.wire.may_idle = False
             if self._session is session:
                 self._session = None
         if not reason:

@@ -113,6 +113,8 @@ class Connection(asyncio.Protocol):
         self._received = 0  # All bytes that were read.
         # `_received` when progress was last seen, and the sweeps since.
         self._progress_mark = self._stalled_sweeps = 0
+        self._idle_mark = self._idle_sweeps = 0  # The same for any byte.
+        self.may_idle = False  # For a link or a running transfer, which its successor replaces.
         self._receipt_due = 0.0
         self._takes_receipts = self._echoes = self._paused = self._is_lost = False
         self._admission: Admission | None = None
@@ -222,6 +224,18 @@ class Connection(asyncio.Protocol):
             self._stalled_sweeps += 1
         return self._stalled_sweeps > _STALLED_SWEEPS
 
+    def is_abandoned(self) -> bool:
+        """Return whether the dialer should have sent something or closed by now; once a sweep.
+
+        A proxy may keep this half open and answer TCP's keepalives. Such connections would add up
+        to their peer's limit, and lock it out.
+        """
+        if self.may_idle or self._received != self._idle_mark:
+            self._idle_mark, self._idle_sweeps = self._received, 0
+        else:
+            self._idle_sweeps += 1
+        return self._idle_sweeps > _STALLED_SWEEPS
+
     def lacks_marker(self) -> bool:
         """Return whether the stream has not continued after a damaged frame; once a sweep."""
         waits = isinstance(self._decoder, SealedDecoder) and self._decoder.marker
@@ -277,6 +291,7 @@ class Connection(asyncio.Protocol):
             )
         self.peer = f"node {hello.node_id}"
         self.node_id = hello.node_id
+        self.may_idle = hello.kind == Hello.RAFT
         self._takes_receipts = reply.protocol >= _RECEIPTS_PROTOCOL
         self._echoes = hello.kind in (Hello.RAFT, Hello.SNAPSHOT)  # Others have only small frames.
         inbound.accept(self)
@@ -542,6 +557,8 @@ class Inbound:
         for connection in [*self._before_hello, *self._accepted]:
             if connection.has_stalled():
                 connection.close("timeout", "a frame was begun and has stalled")
+            elif connection.is_abandoned():
+                connection.close("timeout", "the connection was neither used nor closed")
             elif connection.lacks_marker():
                 connection.abort()
             else:

@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 
 from raftd.snapshot.receive import Receiver, SnapshotSession
+from raftwire.peer import PeerFrame
 
 
 @pytest.mark.parametrize("turns", [0, 1, 2])
@@ -22,3 +23,24 @@ def test_no_task_outlives_an_early_end(end, turns):
         assert asyncio.all_tasks() == {asyncio.current_task()}
 
     asyncio.run(run())
+
+
+def test_a_connection_may_be_idle_only_during_its_transfer(monkeypatch):
+    monkeypatch.setattr("raftd.snapshot.receive._parse_offer", mock.Mock())
+    wire, seen = mock.Mock(may_idle=False), []
+
+    def refuse(*_):
+        seen.append(wire.may_idle)
+        return "another snapshot is being received"
+
+    async def run():
+        receiver = Receiver(*(mock.Mock() for _ in range(8)))
+        receiver._admit = refuse
+        session = SnapshotSession(receiver, 2, wire)
+        await asyncio.sleep(0)
+        seen.append(wire.may_idle)
+        session.frame(PeerFrame(offer={}))
+        await session._task
+
+    asyncio.run(run())
+    assert [*seen, wire.may_idle] == [False, True, False]

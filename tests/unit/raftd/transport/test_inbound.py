@@ -77,7 +77,7 @@ class Silent(asyncio.Transport):
         return False
 
 
-def hello(node_id: int) -> bytes:
+def hello(node_id: int, kind: Hello.Kind = Hello.RAFT) -> bytes:
     return encode_frame(
         Hello(
             magic=MAGIC,
@@ -87,7 +87,7 @@ def hello(node_id: int) -> bytes:
             node_id=node_id,
             to_node_id=1,
             incarnation=1,
-            kind=Hello.RAFT,
+            kind=kind,
         ).SerializeToString()
     )
 
@@ -150,6 +150,34 @@ def test_only_a_frame_without_progress_ends_its_connection(each_second: str, clo
             else:
                 connection.data_received(more[each_second])
             connection.unfinished_since -= 1
+            inbound._sweep()
+        assert bool(inbound.refused["timeout"]) == closed
+
+    asyncio.run(receive())
+
+
+@pytest.mark.parametrize(
+    ("kind", "frames", "closed"),
+    [
+        ("JOIN", 0, True),
+        ("JOIN", 1, True),
+        ("JOIN", 15, False),
+        ("PROBE", 0, True),
+        ("SNAPSHOT", 0, True),
+        ("RAFT", 0, False),
+    ],
+)
+def test_an_abandoned_connection_is_closed(kind: str, frames: int, closed: bool) -> None:
+    async def receive() -> None:
+        inbound = Inbound(Members(), new_log())
+        connection = Connection(inbound)
+        connection.connection_made(Silent())
+        connection.data_received(hello(2, getattr(Hello, kind)))
+        assert inbound.accepted
+        frame = encode_frame(PeerFrame(announce=WAITS).SerializeToString())
+        for second in range(30):
+            if second in range(0, 2 * frames, 2):
+                connection.data_received(frame)
             inbound._sweep()
         assert bool(inbound.refused["timeout"]) == closed
 
