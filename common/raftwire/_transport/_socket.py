@@ -277,7 +277,7 @@ def _cannot_reach(url: str, error: OSError) -> AdminError:
     name = errorcode.get(error.errno or 0, "")
     hint = "check the address, and the network between here and there"
     if isinstance(error, socket.gaierror):
-        name, why = "", f"the host name does not resolve: {error.strerror}"
+        name, why = "", f"the host name does not resolve: {error.strerror or error}"
     elif isinstance(error, TimeoutError):
         name, why = "ETIMEDOUT", "the host does not answer: it is down, or packets are dropped"
     elif error.errno == ECONNREFUSED:

@@ -220,6 +220,14 @@ def test_a_wrapped_resolver_may_leave_no_address(kind, answer, monkeypatch):
         client.status() if kind is Client else asyncio.run(client.status())
 
 
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_a_wrapped_resolver_may_refuse_an_ip_address(kind, monkeypatch):
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=socket.gaierror("it is blocked")))
+    client = kind("http://127.0.0.1:1")
+    with pytest.raises(AdminError, match="it is blocked"):
+        client.status() if kind is Client else asyncio.run(client.status())
+
+
 def test_the_timeout_of_a_wrapped_resolver_is_no_interrupt(monkeypatch):
     errors = [TimeoutError("too slow")] * 3 + [
         socket.gaierror(socket.EAI_NONAME, "asked again")
