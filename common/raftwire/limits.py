@@ -30,7 +30,7 @@ FRAME_PROGRESS_BYTES: Final = 1 * KIB
 UNAUTHENTICATED_CONNECTIONS_MAX: Final = 64
 #: Accepted connections from peers.
 PEER_CONNECTIONS_MAX: Final = 256
-#: Accepted connections from one peer; a peer needs three at most.
+#: Accepted connections from one peer, which may dial several addresses at once.
 CONNECTIONS_OF_PEER_MAX: Final = 32
 #: Raft messages in one frame.
 MESSAGES_PER_FRAME_MAX: Final = 4_096

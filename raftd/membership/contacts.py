@@ -11,6 +11,13 @@ from raftd.transport.inbound import Connection
 _REPLACED_SECONDS: Final = 5.0
 """How long a replaced connection stays open, to deliver its remaining frames."""
 
+_REPLACED_MAX: Final = 7
+"""Replaced connections of one peer: with the current one, two attempts at its four addresses.
+
+A proxy or firewall may end only the dialer's half of each. They must not add up to
+``CONNECTIONS_OF_PEER_MAX``, where the next one is refused.
+"""
+
 
 @dataclass(slots=True)
 class Contact:
@@ -77,6 +84,8 @@ class Contacts(dict[int, Contact]):
             # forwarded proposal would never get its answer.
             contact.draining.append(previous)
             self._call_later(_REPLACED_SECONDS, _end_draining, contact, previous)
+            if len(contact.draining) > _REPLACED_MAX:
+                _end_draining(contact, contact.draining[0])
             return False
         if contact.replaced == incarnation:
             # The previous process is back, so both are running. Refuse the newer one.

@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftd.membership.contacts import Contacts
+from raftwire.limits import CONNECTIONS_OF_PEER_MAX
 
 
 @pytest.fixture
@@ -31,7 +32,10 @@ def pass_time(timers):
 
 
 @pytest.mark.parametrize("order", [k for n in (2, 3, 4) for k in permutations(range(n))], ids=str)
-def test_a_connection_stays_if_the_peer_closes_the_others(contacts, timers, order):
+@pytest.mark.parametrize("abandoned", [0, 10])
+def test_a_connection_stays_if_the_peer_closes_the_others(contacts, timers, order, abandoned):
+    for _ in range(abandoned):
+        connect(contacts)
     connections = [connect(contacts) for _ in order]
     kept, *others = (connections[k] for k in order)
     for closed in others:
@@ -47,6 +51,11 @@ def test_a_replaced_connection_is_closed_in_the_end(contacts, timers):
     assert [one.hang_up.call_count for one in replaced] == [1, 1]
     assert contacts.closed(2, kept)
     assert not contacts.connected()
+
+
+def test_abandoned_connections_do_not_use_up_the_limit_of_their_peer(contacts):
+    connections = [connect(contacts) for _ in range(CONNECTIONS_OF_PEER_MAX)]
+    assert sum(not one.hang_up.called for one in connections) <= CONNECTIONS_OF_PEER_MAX // 2
 
 
 def test_a_connection_of_an_earlier_process_is_never_used_again(contacts):
