@@ -3,7 +3,7 @@
 import asyncio
 import errno
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, Protocol
 
@@ -31,6 +31,7 @@ from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
 from raftd.storage.timeline import load_timeline
 from raftd.telemetry.logger import Log
 from raftd.transport.dial import (
+    ONCE,
     DiagnosedError,
     Dialer,
     HandshakeClosedError,
@@ -267,18 +268,25 @@ class Peers:
         timeline_id = bytes.fromhex(state.timeline.id)
         return TimelineFacts(origin, timeline_id, state.timeline.begun_ms, state.encode(), serving)
 
+    def _connector(
+        self, kind: Hello.Kind, peer_id: int, timeouts: Timeouts, on_frame: OnFrame | None = None
+    ) -> Callable[[str], Awaitable[tuple[Dialer, HelloReply]]]:
+        """Return the function with which `dial_first` tries each address of a peer."""
+        return partial(
+            dial,
+            mine=self.mine(),
+            kind=kind,
+            to=peer_id,
+            on_frame=on_frame,
+            security=self._security,
+            timeouts=timeouts,
+            count_damaged=self.outbound.count_damaged,
+        )
+
     async def ask_timeline(self, peer_id: int) -> HelloReply:
         """Ask a restored voter for its timeline state; OSError or RemoteError on failure."""
         addresses = self.book.replicated.get(peer_id, ""), self._config.peers.get(peer_id, "")
-        connect = partial(
-            dial,
-            mine=self.mine(),
-            kind=Hello.RESTORED,
-            to=peer_id,
-            security=self._security,
-            timeouts=self.outbound.timeouts,
-            count_damaged=self.outbound.count_damaged,
-        )
+        connect = self._connector(Hello.RESTORED, peer_id, self.outbound.timeouts)
         _, dialer, reply = await dial_first(addresses, connect)
         dialer.abort()
         return reply
@@ -448,15 +456,7 @@ class Peers:
 
     async def probe(self, peer_id: int, address: str) -> None:
         """Test an address; OSError if nothing answers, RemoteError if another node does."""
-        connect = partial(
-            dial,
-            mine=self.mine(),
-            kind=Hello.PROBE,
-            to=peer_id,
-            security=self._security,
-            timeouts=self.outbound.timeouts,
-            count_damaged=self.outbound.count_damaged,
-        )
+        connect = self._connector(Hello.PROBE, peer_id, self.outbound.timeouts)
         # A removed node needs the voter's answer, even if its name fails; see `Spread`.
         link = self.outbound.link(peer_id) if self.node.cluster.outside else None
         addresses = link.resolved if link else "", address
@@ -476,15 +476,7 @@ class Peers:
         link = self.outbound.link(peer_id)
         if link is None or not link.state.reachable:
             raise ConnectionError(self.why_unreachable(peer_id))
-        connect = partial(
-            dial,
-            mine=self.mine(),
-            kind=Hello.SNAPSHOT,
-            to=peer_id,
-            on_frame=on_frame,
-            security=self._security,
-            count_damaged=self.outbound.count_damaged,
-        )
+        connect = self._connector(Hello.SNAPSHOT, peer_id, ONCE, on_frame)
         # A link outlasts the name servers, but also a proxy that takes no new connections.
         # Both attempts may reach the peer, where only an offer replaces a transfer.
         _, dialer, _ = await dial_first((link.resolved, link.dialed), connect)

@@ -97,6 +97,23 @@ class Receiver(Protocol):
         """Note that a peer's frame is slow to arrive, but makes progress."""
 
 
+class _StallTimer:
+    """Counts the sweeps since a connection last received a given number of bytes."""
+
+    def __init__(self, progress_bytes: int) -> None:
+        self._progress_bytes = progress_bytes
+        self._received = 0
+        self.sweeps = 0
+
+    def sweep(self, received: int, *, is_exempt: bool) -> bool:
+        """Take the total of the received bytes; return whether the time has run out."""
+        if is_exempt or received - self._received >= self._progress_bytes:
+            self._received, self.sweeps = received, 0
+        else:
+            self.sweeps += 1
+        return self.sweeps > _STALLED_SWEEPS
+
+
 class Connection(asyncio.Protocol):
     """One accepted connection."""
 
@@ -111,9 +128,8 @@ class Connection(asyncio.Protocol):
         self.unfinished_since = 0.0
         self.held = 0  # Buffered bytes of a partial frame.
         self._received = 0  # All bytes that were read.
-        # `_received` when progress was last seen, and the sweeps since.
-        self._progress_mark = self._stalled_sweeps = 0
-        self._idle_mark = self._idle_sweeps = 0  # The same for any byte.
+        self._frame_timer = _StallTimer(limits.FRAME_PROGRESS_BYTES)
+        self._idle_timer = _StallTimer(1)
         self.may_idle = False  # For a link or a running transfer, which its successor replaces.
         self._receipt_due = 0.0
         self._takes_receipts = self._echoes = self._paused = self._is_lost = False
@@ -187,7 +203,7 @@ class Connection(asyncio.Protocol):
         """Enforce the memory and fairness limits after reading ``frames``."""
         inbound = self._inbound
         if frames:
-            self.unfinished_since, self._stalled_sweeps = 0.0, 0
+            self.unfinished_since, self._frame_timer.sweeps = 0.0, 0
         if len(frames) > _FRAMES_PER_READ:
             self.pause()
             asyncio.get_running_loop().call_soon(self.resume)
@@ -217,12 +233,7 @@ class Connection(asyncio.Protocol):
 
     def has_stalled(self) -> bool:
         """Return whether a partial frame has made too little progress. Call it once a sweep."""
-        moved = self._received - self._progress_mark >= limits.FRAME_PROGRESS_BYTES
-        if moved or self._paused or not self.held:
-            self._progress_mark, self._stalled_sweeps = self._received, 0
-        else:
-            self._stalled_sweeps += 1
-        return self._stalled_sweeps > _STALLED_SWEEPS
+        return self._frame_timer.sweep(self._received, is_exempt=self._paused or not self.held)
 
     def is_abandoned(self) -> bool:
         """Return whether the dialer should have sent something or closed by now; once a sweep.
@@ -230,11 +241,7 @@ class Connection(asyncio.Protocol):
         A proxy may keep this half open and answer TCP's keepalives. Such connections would add up
         to their peer's limit, and lock it out.
         """
-        if self.may_idle or self._received != self._idle_mark:
-            self._idle_mark, self._idle_sweeps = self._received, 0
-        else:
-            self._idle_sweeps += 1
-        return self._idle_sweeps > _STALLED_SWEEPS
+        return self._idle_timer.sweep(self._received, is_exempt=self.may_idle)
 
     def lacks_marker(self) -> bool:
         """Return whether the stream has not continued after a damaged frame; once a sweep."""

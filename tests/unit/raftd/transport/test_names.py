@@ -10,6 +10,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from copy import copy
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -175,6 +176,7 @@ def test_a_linked_peer_is_reached_if_its_name_is_gone_or_has_moved(hosts, moved,
     async def reached():
         up, hosts.addresses = asyncio.Event(), [first]
         peers = Mock(mine=lambda: MINE, link_up=lambda _: up.set(), _security=PLAINTEXT)
+        peers._connector = partial(Peers._connector, peers)
         peers.explain.return_value = None
         peers.outbound = Outbound(peers, Mock())
         servers = [await asyncio.start_server(answer, ip, hosts.port) for ip in (first, second)]
@@ -210,6 +212,7 @@ def test_a_silent_address_of_a_link_does_not_delay_the_other(monkeypatch, silent
 
     monkeypatch.setattr("raftd.membership.peers.dial", connect)
     peers = Mock()
+    peers._connector = partial(Peers._connector, peers)
     peers.outbound.link.return_value = link = Mock(resolved="127.0.0.1:1", dialed="peer.test:1")
     if removed:
         with pytest.raises(RefusedByPeer):
