@@ -118,8 +118,6 @@ class _Backup:
         # By id: a reference would count for `Aids.is_held`.
         self.copies = {id(value): copies[at] for at, value in values.items()}
         self.small = {id(value): Saved(value) for value in values.values() if not is_large(value)}
-        for holder, alias in values:
-            holder.read_aids.setdefault(alias, Aids()).for_aliases = self
 
     def is_current(self, values: _Values) -> bool:
         """Compare the small values; a large one loses its aids when it may change."""
@@ -131,6 +129,13 @@ class _Backup:
         )
 
 
+def _keep_backup(values: _Values, copies: _Values) -> _Backup:
+    backup = _Backup(values, copies)
+    for holder, alias in values:
+        holder.read_aids.setdefault(alias, Aids()).for_aliases = backup
+    return backup
+
+
 def _backup_of(state: State, key: Attribute) -> _Backup | None:
     return aids.for_aliases if (aids := state.read_aids.get(key)) else None
 
@@ -139,7 +144,7 @@ def _back_up(values: _Values) -> _Backup:
     for backup in {_backup_of(*at) for at in values}:
         if backup and backup.is_current(values):
             return backup
-    return _Backup(values, _copy_together(values))
+    return _keep_backup(values, _copy_together(values))
 
 
 class Group:
@@ -200,5 +205,5 @@ class Group:
             self.originals |= copies
             if len(copies) > 1:
                 _assign({_Alias(weakref.ref(at[0]), at[1], id(copies[at])) for at in copies})
-                _Backup(copies, self.saved)
+                _keep_backup(copies, self.saved)
                 holder.join_caches({alias for _, alias in copies})  # A reset takes all of them.
