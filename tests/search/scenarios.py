@@ -83,6 +83,12 @@ def stranded(group: Group) -> None:
     group.lose_messages()
 
 
+def rollback_in_flight(group: Group) -> None:
+    """Rollback is in the leader's log, and its messages may still reach anyone."""
+    joint(group)
+    group.does(group.model.settings.voters[0], "rollback")
+
+
 def rolled_back(group: Group) -> None:
     """A first change was begun and rolled back, and everyone has applied that."""
     joint(group)
@@ -126,6 +132,7 @@ FINALIZED = "Finalize is committed"
 ROLLED_BACK = "Rollback is committed"
 FORCED = "a campaign for rollback is won"
 INHERITED = "a new voter is elected with a Rollback in its log"
+LEARNER_LEADS = "a node that votes in no configuration is elected"
 TWICE = "two more leaders are elected"
 GOES_ON = "an entry is committed after Rollback"
 ADVANCED = "anything is committed after Begin"
@@ -156,6 +163,12 @@ def _won_as_new_voter(history: History, model: Model) -> bool:
     )
 
 
+def _won_as_learner(history: History, model: Model) -> bool:
+    settings = model.settings
+    learners = set(settings.learners).difference(*(voters for voters, _ in settings.targets))
+    return any(election.leader in learners for election in history.elections)
+
+
 def _after(history: History, model: Model, kind: ChangeKind) -> bool:
     kinds = _kinds(history, model)
     return kind in kinds and kinds.index(kind) < len(kinds) - 1
@@ -167,6 +180,7 @@ MILESTONES: Milestones = {
     ROLLED_BACK: lambda history, model: ChangeKind.ROLLBACK in _kinds(history, model),
     FORCED: _won_for_rollback,
     INHERITED: _won_as_new_voter,
+    LEARNER_LEADS: _won_as_learner,
     TWICE: lambda history, model: len(history.elections) > 2,
     GOES_ON: lambda history, model: _after(history, model, ChangeKind.ROLLBACK),
     ADVANCED: lambda history, model: _after(history, model, ChangeKind.BEGIN),
@@ -335,6 +349,15 @@ SCENARIOS: tuple[Scenario, ...] = (
         Network.PROMPT,
         states=300_000,
         sees=_sees(INHERITED, ROLLED_BACK, FORCED),
+    ),
+    Scenario(
+        "learner-holds-rollback",
+        "{1,2} to {2} beside learner 3, which may campaign once it has the Rollback",
+        replace(_SHIFT, targets=(((2,), (3,)),)),
+        rollback_in_flight,
+        Network.PROMPT,
+        states=600_000,
+        sees=_sees(LEARNER_LEADS, ROLLED_BACK, GOES_ON, TWICE),
     ),
     Scenario(
         "leader-leaves",
