@@ -1,8 +1,10 @@
 """Attributes that share parts behave in reads as in plain Python; calls get the initial values."""
 
 import random
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
+from heapq import heappush
 from itertools import permutations
 from types import SimpleNamespace
 
@@ -228,3 +230,47 @@ def test_an_undeclared_object_is_inside_a_declared_one_and_outside(member, are_a
     before = (node := member(Root, 4)).call("seen", "_pair")
     node.root.look(lambda o: setattr(o._pair[1].items[0], "count", 1))
     assert node.call("seen", "_pair") == before
+
+
+class Buffers(Holder):
+    def __init__(self):
+        self._buffer = [0] * 600
+        self._buffers = [self._buffer]
+
+
+@pytest.mark.parametrize("is_aside", [False, True])
+@pytest.mark.parametrize("has_flag", [False, True])
+def test_a_large_alias_is_changed_and_leaves_the_attribute_used_first(member, is_aside, has_flag):
+    def renew(o):
+        assert o._buffers[0]
+        o._buffer.append(1)
+        o._buffers[0] = [0] * 600
+        return has_flag and _flag(o)
+
+    (node := member(Buffers, 4)).root.look(lambda o: is_aside and o._buffer.append(2))
+    _fresh(node, renew)
+    assert _fresh(node, lambda o: len(o._buffer)) == 600
+    assert "1" not in node.call("seen", "_buffer")
+
+
+@pytest.mark.parametrize("has_flag", [False, True])
+def test_the_program_assigns_an_alias_during_a_linearizable_read(member, has_flag):
+    def add(o):
+        assert o._buffers[0]
+        o._buffer.append(1)
+        with ThreadPoolExecutor() as pool:
+            pool.submit(setattr, o, "_buffers", []).result()
+        return has_flag and _flag(o)
+
+    (node := member(Buffers, 4)).root.look(lambda o: o._buffer.append(2))
+    _fresh(node, add)
+    assert "1" not in node.call("seen", "_buffer")
+    assert node.call("seen", "_buffers") == "[]"
+
+
+def test_heapq_changes_a_list_that_an_alias_has_lent(member):
+    def push(o):
+        heappush(o._buffers[0], len(o._buffer))
+        return o._buffers == [[0] * 600 + [600]]
+
+    assert member(Buffers, 4).root.look(lambda o: o._buffer and push(o))

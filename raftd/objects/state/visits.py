@@ -168,13 +168,16 @@ class Visit:
         self._saved: dict[Path, tuple[Any, Saved]] = {}  # A part, and a copy from before its use.
         self._past, self._measured_at = _Past(), LARGE_ITEMS
         self._lent: dict[int, StandIn] = {}  # By the id of their container.
+        self._for_aliases: dict[Path, Any] = {}  # The containers that it watches for other visits.
 
     def lend(self, path: Path, part: Any) -> Any:
         """Return a part of the value, or its stand-in."""
         if not can_change(part):
             return part
         if (first := self._lenders.get(id(part))) and first[0] is not self:
-            return first[0].lend(first[1], part)
+            lender, path, _ = first
+            lender._for_aliases[path] = part
+            return lender.lend(path, part)
         if id(part) in self._lent:
             self._lent[id(part)]._take_back()
         if path and () not in self._saved and self._is_scan(path):
@@ -226,9 +229,10 @@ class Visit:
         return part if (held := reference()) is None else self._lent.setdefault(key, held)
 
     def take_back(self) -> None:
-        """Pass on what built-in functions have done to any of the stand-ins."""
-        for stand_in in list(self._lent.values()):
-            stand_in._take_back()
+        """Pass on what built-in functions have done to its stand-ins and its aliases'."""
+        for key, (lender, _, _) in list(self._lenders.items()):
+            if key in lender._lent:
+                lender._lent[key]._take_back()
 
     def save_item(self, path: Path, container: Any) -> None:
         """Keep the item of a large container that is about to be replaced."""
@@ -267,12 +271,16 @@ class Visit:
         return True
 
     def end(self) -> None:
-        self._lenders.clear()  # The cycle would keep the value alive.
         self.take_back()
+        self._lenders.clear()  # The cycle would keep the value alive.
         for stand_in in self._lent.values():
             path, stand_in._visit = stand_in._path, None
             if self._is_saved(path):  # The read may have changed the container directly since.
                 self.aids.stand_ins.pop(path, None)
+
+    def displaced(self) -> list[Path]:
+        """Return the paths that have lost an alias's container, and no longer show its changes."""
+        return [at for at, part in self._for_aliases.items() if part_at(self.value, at) is not part]
 
     def changes(self) -> list[Path]:
         """Return the parts that the read may have changed."""
@@ -280,7 +288,7 @@ class Visit:
             path
             for path, (_, before) in self._saved.items()
             if not before.matches(part_at(self.value, path))
-        ]
+        ] + self.displaced()
 
     def undo(self, *, has_aliases: bool) -> Any:
         """Return the value as it was; with aliases, the value itself even if that has failed."""

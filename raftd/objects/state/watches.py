@@ -155,7 +155,7 @@ class Watch:
                 # Another thread has dropped the aids if it has fetched the attribute meanwhile.
                 is_shared = state.read_aids.pop(key, None) is not visit.aids
                 state.traces[key] = Trace(visit.value, paths[:LARGE_ITEMS], is_shared=is_shared)
-            elif paths and before:
+            elif paths:
                 hidden_visits[key] = visit
         for key, instance in self._used.items():
             self._compare(instance, key)
@@ -191,6 +191,7 @@ class Watch:
         after, visit = private.present(instance, key[1]), self._visits.get(key)
         spares_aliases = group is None or (
             group.is_unchanged(state, key)
+            and not (visit and visit.displaced())
             and not self._may_escape(key, group.originals[state, key], after)
         )
         if before is None:
