@@ -127,7 +127,6 @@ class State:
     def forget(self, key: Attribute) -> None:
         """Drop what reads have noted about an attribute that no longer exists."""
         self.from_setters.discard(key)
-        self.from_groups.discard(key)
         self.caches.pop(key, set()).discard(key)
 
     def require_readable(self) -> None:
