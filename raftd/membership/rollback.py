@@ -169,7 +169,7 @@ class StrandedRollback:
 
     def _campaign_as_holder(self) -> None:
         node, raft = self._node, self._node.raft
-        if self._is_stranded() and self._is_leaderless() and raft.ticks >= raft.lease_granted_until:
+        if self._is_stranded() and self._is_leaderless():
             with contextlib.suppress(AdminError):
                 node.call(lambda: raft.hup(rollback=True))
 

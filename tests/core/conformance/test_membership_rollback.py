@@ -187,7 +187,36 @@ def test_a_campaign_for_rollback_is_refused_during_a_lease() -> None:
     assert member.raft.is_in_membership_change()
     with pytest.raises(ConfChangeError, match="lease"):
         member.node.campaign_for_rollback()
+    assert not member.raft.hup(rollback=True)
+    assert not member.raft.hup()
     assert member.state is StateRole.Follower
+
+
+def test_a_log_with_a_finalize_is_not_elected_by_the_old_voters_alone() -> None:
+    member = a_member(conf_state=JOINT)
+    finalize = change_entry(v1(FinalizeMembershipChange), index=2, term=2)
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=[finalize])
+    member.raft.hup(rollback=True)
+    member.receive(MsgRequestVoteResponse, 2)
+    assert not member.leads
+
+
+def test_a_learner_with_a_rollback_leads_on_request_until_it_applies_it() -> None:
+    joint = ConfState(voters=[3], voters_outgoing=[2], learners=[1], learners_outgoing=[1])
+    member = a_member(conf_state=joint)
+    assert not member.raft.hup(rollback=True)
+    rollback = change_entry(v1(RollbackMembershipChange), index=2, term=2)
+    member.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=[rollback])
+    assert not member.raft.hup()
+    assert member.raft.hup(rollback=True)
+    member.receive(MsgRequestVoteResponse, 3)
+    assert not member.leads
+    member.receive(MsgRequestVoteResponse, 2)
+    member.receive(MsgAppendResponse, 3, index=3)
+    assert member.leads
+    member.receive(MsgAppendResponse, 2, index=3)
+    assert not member.leads
+    assert not member.raft.hup(rollback=True)
 
 
 def test_no_finalize_is_proposed_after_a_rollback() -> None:

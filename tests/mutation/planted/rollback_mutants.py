@@ -137,6 +137,7 @@ F = plant(
         _CHECK_LEAVING,
         "raft.in_log_after_begin(ChangeKind.FINALIZE) or " + _CHECK_LEAVING,
     ),
+    ("raft.core:Raft.hup", "self.in_log_after_begin(ChangeKind.FINALIZE)", "False"),
     needs=_BUSY,
 )
 G = plant(
