@@ -452,8 +452,8 @@ class ClusterView:
         ``among``: only one of these members. If joint, it is a new voter, or an ``old`` one.
         """
         prs = self._raft.prs
-        half = prs.configuration if old else prs.next_configuration or prs.configuration
-        voters = half.voters - self.outvoted().keys()
+        # With a Rollback in the log only the old voters decide, and a new one would not campaign.
+        voters = prs.quorum_rule[0 if old else -1] - self.outvoted().keys()
         told = self._raft.lead_transferee  # A second candidate would split the votes.
         candidates = [
             (not progress.is_active, -progress.matched, peer_id != told, peer_id)

@@ -335,6 +335,16 @@ def test_a_rollback_that_one_member_has_applied_is_not_replaced(cluster):
     assert run.serves(20_000.0)
 
 
+def test_a_leader_with_a_rollback_hands_over_to_an_old_voter(cluster):
+    run = cluster(2)
+    leader = run.world.nodes[1]
+    done(run, 1, kind=Change.BEGIN, voters=[3], addrs={3: "host3"})
+    leader.raft.maybe_commit = lambda: False
+    leader.engine.call(leader.raft.propose_rollback)
+    assert run.request(1, 5.0, transfer_leader={}).error is None
+    assert run.world.leader().id == 2
+
+
 def test_an_overruled_rollback_does_not_hide_the_reports_of_a_later_one(cluster):
     case = Case("repeated", "intact", "234", "forced", "one", "intact", "holder_first")
     Story(cluster(1), case).play()
