@@ -423,7 +423,8 @@ class RaftLoop(NodeContext):
                 self.raft.election_elapsed < 2 * self.raft.config.election_tick
             )
             # The configuration of a node that is outside is out of date.
-            if (self.cluster.outside or receiving or promised or yields) and not self.is_leader:
+            has_left = self.cluster.outside and not self.lost_entries.must_finish_removal()
+            if (has_left or receiving or promised or yields) and not self.is_leader:
                 self.raft.tick_without_campaign()
             else:
                 self.raw.tick()

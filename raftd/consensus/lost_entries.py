@@ -85,6 +85,7 @@ class LostEntries:
         self._ends: dict[int, _Place] = {}
         self._voters_of: dict[int, set[int]] = {}
         self._last_entries: dict[int, _Place] = {}  # As members report them, also if complete.
+        self._counted_by: set[int] = set()  # The incomplete members that take this one for a voter.
         # While it is incomplete: the last heartbeat's term, and the commit index that it claims.
         self._claimed = _Place(0, 0)
         self._disproof = ""  # Why this log is known to differ from that leader's up to there.
@@ -310,12 +311,21 @@ class LostEntries:
 
         The leader counts a new voter's acknowledgements however far that node lags in applying.
         """
-        if self._context.id in self._raft.prs.deciding_voters() and not self._cluster.outside:
+        has_left = self._cluster.outside and not self._holds_removal()
+        if self._context.id in self._raft.prs.deciding_voters() and not has_left:
             return True
         return any(
             self._context.id in voters and self._kind_after(index) != "ROLLBACK"
             for index, voters in self._committed_additions().items()
         )
+
+    def _holds_removal(self) -> bool:
+        """Return whether this node was refused as removed, and may have helped to commit that."""
+        return self._cluster.turned_away and bool(self._context.unapplied("FINALIZE"))
+
+    def must_finish_removal(self) -> bool:
+        """Return whether this removed node campaigns, because an incomplete log may wait for it."""
+        return self._holds_removal() and any(map(self._cluster.reachable, self._counted_by))
 
     def _kind_after(self, index: int) -> str:
         """Return the kind of the next unapplied membership entry; "" if there is none."""
@@ -349,8 +359,11 @@ class LostEntries:
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])
         if self._enough is not None and peer_id == self._raft.leader_id:
             self._compare_with_claim(report.term, _Place(report.term, report.index))
+        self._counted_by.discard(peer_id)
         if report.incomplete and peer_id in self._raft.prs.progress:
             self._cluster.incomplete.add(peer_id)
+            if self._context.id in report.voters:
+                self._counted_by.add(peer_id)
         else:
             self._cluster.incomplete.discard(peer_id)
 

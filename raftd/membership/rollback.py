@@ -199,7 +199,8 @@ def _not_elected(node: RaftLoop, old: Collection[int]) -> AdminError:
     running, incomplete = {*old} - missing.keys(), node.cluster.incomplete
     absent = {*missing, *(k for k in node.cluster.lost_voters if not node.cluster.reachable(k))}
     finalizing = running & node.cluster.sync.finalizing()
-    if finalizing and len(running - finalizing) < majority(len(old)):
+    # An incomplete log votes for no candidate that lacks another voter's Finalize.
+    if finalizing and len(running - finalizing - incomplete) < majority(len(old)):
         return AdminError(
             Code.CAMPAIGN_LOST,
             f"node {node.id} was not elected: other members have begun to finalize the change",

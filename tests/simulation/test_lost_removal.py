@@ -1,0 +1,84 @@
+"""A voter loses the end of a change, while nodes that were refused as removed still have it."""
+
+import pytest
+
+from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
+from tests.simulation.operating.commands import ask
+from tests.simulation.test_combined import apart, change, cluster, done, heal, lose_sector
+from tests.simulation.test_final_answers import withhold_commits
+
+__all__ = ["cluster"]
+
+
+def await_refusal(run, removed):
+    """Wait until these nodes know of their removal, but not of its commit."""
+    assert run.wait(10_000.0, lambda: all(node.engine.cluster.turned_away for node in removed))
+    for node in removed:
+        assert node.engine.unapplied("FINALIZE")
+        del node.raft.step
+
+
+def test_an_abort_does_not_overrule_the_finalize_of_a_removed_voter(cluster):
+    run = cluster()
+    nodes = run.world.nodes
+    done(run, 1, kind=Change.BEGIN, voters=[4], addrs={4: "host4"})
+    assert run.request(1, 5.0, transfer_leader={"id": 4}).error is None
+    run.wait(3000.0)
+    run.kill(3)
+    nodes[1].note_end()
+    for node_id in 1, 2:
+        withhold_commits(nodes[node_id].raft)
+    done(run, 4, kind=Change.FINALIZE, unsafe=True)
+    await_refusal(run, [nodes[2]])
+    run.kill(4)
+    lose_sector(run, 1)
+    run.mend_all(but={4})
+    assert "begun to finalize" in change(run, 1, 30.0, kind=Change.ABORT).error.message
+    run.mend_all()
+    assert run.serves(20_000.0)
+
+
+@pytest.mark.parametrize("lost", ["finalize", "write", "commit"])
+@pytest.mark.parametrize("voters", [2, 3])
+def test_a_removed_voter_passes_on_the_only_copy_of_a_write(cluster, voters, lost):
+    shrink_and_lose(cluster(voters), voters, lost)
+
+
+def shrink_and_lose(run, voters, lost, without_write=()):
+    """Leave node 1 as the only voter. A bare majority commits a write along with the Finalize."""
+    nodes, majority = run.world.nodes, max([voters // 2 + 1, *without_write])
+    first, removed = nodes[1], [nodes[k] for k in range(2, majority + 1)]
+    done(run, 1, kind=Change.BEGIN, voters=[1])
+    run.wait(3000.0)
+    for node_id in range(majority + 1, voters + 1):
+        run.kill(node_id)
+    for node in removed:
+        withhold_commits(node.raft)
+    commit = first.raft.maybe_commit
+    # It commits nothing as the only voter either: no other disk would have that.
+    first.raft.maybe_commit = lambda: (
+        first.raft.is_in_membership_change() and not first.raft.membership_log and commit()
+    )
+    finalize = Change(kind=Change.FINALIZE, unsafe=True)
+    steps = {
+        "finalize": lambda: ask(run.world, 1, 5.0, member_change=finalize),
+        "write": lambda: first.engine.call(lambda: first.engine.raw.propose(b"", b"")),
+        "commit": lambda: first.engine.call(commit),
+    }
+    for record, step in steps.items():
+        if record == lost:
+            first.note_end()
+        if record == "write":
+            run.sever(apart([1], without_write))
+        step()
+        run.wait(200.0)
+    heal(run)
+    await_refusal(run, removed)
+    run.sever(apart([2], without_write))
+    assert run.wait(60_000.0, lambda: not any(map(nodes[2].outbound.link, without_write)))
+    assert run.wait(60_000.0, lambda: not any(nodes[k].outbound.link(2) for k in without_write))
+    heal(run)
+    lose_sector(run, 1)
+    run.mend_all()
+    assert run.serves(20_000.0)
+    assert run.wait(5000.0, lambda: run.world.leader() is first)
