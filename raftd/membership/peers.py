@@ -327,10 +327,10 @@ class Peers:
         links = self.book.links(state, self.loop.time(), {*connected, *named})
         cluster = self.node.cluster
         # A removed node stops dialing, except to members that connect to it: such a member has
-        # lost the end of the change in a crash, and may need this node's vote. For that, an
-        # incomplete log needs the reports of the other removed voters too.
+        # lost the end of the change in a crash, and may need this node's vote or log. For that,
+        # this node may need the reports and votes of the other removed voters too.
         is_asked = not {*cluster.configuration().voters}.isdisjoint(connected)
-        if cluster.turned_away and not (is_asked and cluster.id in cluster.incomplete):
+        if cluster.turned_away and not is_asked:
             links = {peer_id: links[peer_id] for peer_id in links.keys() & connected}
         self.outbound.set_peers(links)
 

@@ -44,6 +44,10 @@ def test_a_removed_voter_passes_on_the_only_copy_of_a_write(cluster, voters, los
     shrink_and_lose(cluster(voters), voters, lost)
 
 
+def test_a_removed_voter_with_the_longest_log_reaches_the_other_removed_ones(cluster):
+    shrink_and_lose(cluster(4), 4, "write", without_write=[3, 4])
+
+
 def shrink_and_lose(run, voters, lost, without_write=()):
     """Leave node 1 as the only voter. A bare majority commits a write along with the Finalize."""
     nodes, majority = run.world.nodes, max([voters // 2 + 1, *without_write])
