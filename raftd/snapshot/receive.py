@@ -85,6 +85,18 @@ class Receiver:
         is_current = not session.repairs and session.message.term >= self._node.raft.term
         return session.installing or is_current
 
+    def end_obsolete(self) -> None:
+        """End a former leader's download once this node has caught up by the log.
+
+        No offer will replace it, and a proxy may keep the connection of a dead sender open.
+        """
+        session = self._session
+        if session is None or session.repairs or self.is_occupied():
+            return
+        if session.message.snapshot.metadata.index <= self._applier.index:
+            session.lost()
+            session.wire.hang_up()
+
     def start(self, session: "SnapshotSession") -> asyncio.Task[None]:
         """Start the task that serves a new snapshot connection."""
         task = asyncio.create_task(self._run(session))

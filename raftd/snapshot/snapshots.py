@@ -100,7 +100,9 @@ class Snapshots:
         """Do due housekeeping and start a periodic snapshot. Called after entries are applied."""
         if self._sender.busy and self._node.raft.leader_id not in (0, self._node.id):
             self._sender.forget_all()
-        if not self._receiver.busy:
+        if self._receiver.busy:
+            self._receiver.end_obsolete()
+        else:
             if not self._node.cluster.outvoted_at:  # A repair takes a snapshot of an applied index.
                 self.files.drop_obsolete_parts(self._applier.index)
             if self._unverified:

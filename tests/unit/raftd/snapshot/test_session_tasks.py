@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 
 from raftd.snapshot.receive import Receiver, SnapshotSession
+from raftd.snapshot.snapshots import Snapshots
 from raftwire.peer import PeerFrame
 
 
@@ -44,3 +45,16 @@ def test_a_connection_may_be_idle_only_during_its_transfer(monkeypatch):
 
     asyncio.run(run())
     assert [*seen, wire.may_idle] == [False, True, False]
+
+
+@pytest.mark.parametrize("needed", ["", "repairs", "installing", "same term", "lagging"])
+def test_a_download_ends_when_the_log_has_made_it_obsolete(needed):
+    node, replica = mock.Mock(), mock.Mock()
+    node.raft.term = 2 if needed == "same term" else 3
+    replica.applier.index = 9 if needed == "lagging" else 10
+    session = mock.Mock(repairs=needed == "repairs", installing=needed == "installing")
+    session.message.term, session.message.snapshot.metadata.index = 2, 10
+    receiver = Receiver(node, replica, *(mock.Mock() for _ in range(6)))
+    receiver._session = session
+    Snapshots.consider(mock.Mock(_receiver=receiver))
+    assert session.lost.called == session.wire.hang_up.called == (not needed)
