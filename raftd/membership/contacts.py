@@ -32,6 +32,14 @@ class Contact:
     duplicate: int = 0  # The incarnation of a second process that runs under its id.
     vetted: int | None = None  # An incarnation with protocol 1 that has proved not to be 0.1a.
 
+    def connections(self) -> list[Connection]:
+        """Return the open connections, in the order of their hellos."""
+        return [] if self.connection is None else [*self.draining, self.connection]
+
+    def in_use(self) -> Connection | None:
+        """Return the newest connection that the peer has used; it may have given up later ones."""
+        return next((one for one in reversed(self.connections()) if one.is_used), None)
+
 
 class Contacts(dict[int, Contact]):
     """The `Contact` of each peer, by id."""
@@ -83,9 +91,10 @@ class Contacts(dict[int, Contact]):
             # its last frame. Closing it here would lose those frames, and the client of a
             # forwarded proposal would never get its answer.
             contact.draining.append(previous)
-            self._call_later(_REPLACED_SECONDS, _end_draining, contact, previous)
+            self._call_later(_REPLACED_SECONDS, self._end_draining, contact, previous)
             if len(contact.draining) > _REPLACED_MAX:
-                _end_draining(contact, contact.draining[0])
+                oldest, second = contact.draining[:2]
+                self._end_draining(contact, second if oldest is contact.in_use() else oldest)
             return False
         if contact.replaced == incarnation:
             # The previous process is back, so both are running. Refuse the newer one.
@@ -110,8 +119,11 @@ class Contacts(dict[int, Contact]):
             contact.duplicate = 0
         return contact.connection is None
 
-
-def _end_draining(contact: Contact, connection: Connection) -> None:
-    if connection in contact.draining:
-        contact.draining.remove(connection)
-        connection.hang_up()
+    def _end_draining(self, contact: Contact, connection: Connection) -> None:
+        if connection not in contact.draining:
+            return
+        if connection is contact.in_use():
+            self._call_later(_REPLACED_SECONDS, self._end_draining, contact, connection)
+        else:
+            contact.draining.remove(connection)
+            connection.hang_up()

@@ -554,8 +554,9 @@ class Peers:
     def _disconnect_removed(self, gone: set[int]) -> None:
         """Disconnect removed members. The refusal of their next hello tells them why."""
         for peer_id in gone - {*self.node.raft.prs.ids()}:
-            if (connection := self.contacts.connection(peer_id)) is not None:
-                connection.hang_up()
+            if (contact := self.contacts.get(peer_id)) is not None:
+                for connection in contact.connections():
+                    connection.hang_up()
 
     def _record_data_times(self) -> None:
         """Persist the creation time of each member's data.

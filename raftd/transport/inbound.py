@@ -128,6 +128,7 @@ class Connection(asyncio.Protocol):
         self.unfinished_since = 0.0
         self.held = 0  # Buffered bytes of a partial frame.
         self._received = 0  # All bytes that were read.
+        self._hello_bytes = 0
         self._frame_timer = _StallTimer(limits.FRAME_PROGRESS_BYTES)
         self._idle_timer = _StallTimer(1)
         self.may_idle = False  # For a link or a running transfer, which its successor replaces.
@@ -165,6 +166,11 @@ class Connection(asyncio.Protocol):
         """The IP address of the other end; empty if it is not known."""
         peer = None if self._transport is None else self._transport.get_extra_info("peername")
         return peer[0] if peer else ""
+
+    @property
+    def is_used(self) -> bool:
+        """Whether anything has followed the hello, which may arrive after its dialer gave up."""
+        return self._received > self._hello_bytes
 
     def data_received(self, data: bytes) -> None:
         """Split the bytes into frames and deliver them."""
@@ -241,7 +247,7 @@ class Connection(asyncio.Protocol):
         A proxy may keep this half open and answer TCP's keepalives. Such connections would add up
         to their peer's limit, and lock it out.
         """
-        return self._idle_timer.sweep(self._received, is_exempt=self.may_idle)
+        return self._idle_timer.sweep(self._received, is_exempt=self.may_idle and self.is_used)
 
     def lacks_marker(self) -> bool:
         """Return whether the stream has not continued after a damaged frame; once a sweep."""
@@ -298,6 +304,7 @@ class Connection(asyncio.Protocol):
             )
         self.peer = f"node {hello.node_id}"
         self.node_id = hello.node_id
+        self._hello_bytes = HEADER_BYTES + len(frame)
         self.may_idle = hello.kind == Hello.RAFT
         self._takes_receipts = reply.protocol >= _RECEIPTS_PROTOCOL
         self._echoes = hello.kind in (Hello.RAFT, Hello.SNAPSHOT)  # Others have only small frames.

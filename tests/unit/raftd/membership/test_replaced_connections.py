@@ -19,15 +19,16 @@ def contacts(timers):
     return Contacts(lambda _, *call: timers.append(call), Mock())
 
 
-def connect(contacts, incarnation=1):
-    connection = Mock()
+def connect(contacts, incarnation=1, is_used=True):
+    connection = Mock(is_used=is_used)
     contacts.greeted(2, 0.0)
     contacts.adopt(2, incarnation, connection)
     return connection
 
 
 def pass_time(timers):
-    for action, *arguments in timers:
+    due, timers[:] = [*timers], []
+    for action, *arguments in due:
         action(*arguments)
 
 
@@ -56,6 +57,24 @@ def test_a_replaced_connection_is_closed_in_the_end(contacts, timers):
 def test_abandoned_connections_do_not_use_up_the_limit_of_their_peer(contacts):
     connections = [connect(contacts) for _ in range(CONNECTIONS_OF_PEER_MAX)]
     assert sum(not one.hang_up.called for one in connections) <= CONNECTIONS_OF_PEER_MAX // 2
+
+
+@pytest.mark.parametrize("late", [1, CONNECTIONS_OF_PEER_MAX])
+@pytest.mark.parametrize("moves", [False, True])
+def test_a_link_stays_until_a_later_connection_is_used(contacts, timers, late, moves):
+    link = connect(contacts)
+    others = [connect(contacts, is_used=False) for _ in range(late)]
+    assert sum(not one.hang_up.called for one in others) <= CONNECTIONS_OF_PEER_MAX // 2
+    pass_time(timers)
+    link.hang_up.assert_not_called()
+    if moves:
+        others[-1].is_used = True
+    else:
+        assert not contacts.closed(2, others[-1])
+    pass_time(timers)
+    assert link.hang_up.called == moves
+    assert contacts.connection(2) is (others[-1] if moves else link)
+    assert not timers
 
 
 def test_a_connection_of_an_earlier_process_is_never_used_again(contacts):

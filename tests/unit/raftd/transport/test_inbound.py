@@ -164,7 +164,8 @@ def test_only_a_frame_without_progress_ends_its_connection(each_second: str, clo
         ("JOIN", 15, False),
         ("PROBE", 0, True),
         ("SNAPSHOT", 0, True),
-        ("RAFT", 0, False),
+        ("RAFT", 0, True),
+        ("RAFT", 1, False),
     ],
 )
 def test_an_abandoned_connection_is_closed(kind: str, frames: int, closed: bool) -> None:
@@ -234,6 +235,16 @@ async def move_over() -> None:
 
 def test_the_old_connection_of_a_peer_is_read_after_it_reconnects() -> None:
     asyncio.run(move_over())
+
+
+def test_a_removed_member_loses_all_its_connections() -> None:
+    async def remove() -> None:
+        peers = some_peers()
+        opened = [await connect(peers, 7) for _ in range(3)]
+        peers._disconnect_removed({2, 3})
+        assert all(connection.hung_up for connection, _ in opened)
+
+    asyncio.run(remove())
 
 
 async def speak_for_members() -> None:
