@@ -29,6 +29,7 @@ class Accepted:
     """The accepted end of a connection."""
 
     host = ""
+    is_used = True
 
     def __init__(self, node: EngineNode, hello: Hello) -> None:
         self._node = node
