@@ -585,7 +585,7 @@ class Peers:
         if announce.HasField("support"):
             self.versions.checks.waits(announce.id, announce.support)
         if direct:
-            self.diagnosis.sightings.announced(announce.id, announce.addr, self.loop.time())
+            self.diagnosis.sightings.announced(announce, self.loop.time())
         leader_id = self.node.raft.leader_id
         if direct and leader_id and leader_id != self.node.id:
             frame = PeerFrame()
@@ -593,6 +593,6 @@ class Peers:
             self.send_frame(leader_id, frame)
         return True
 
-    def announcements_ended(self, peer_id: int) -> None:
+    def announcements_ended(self, last: Announce) -> None:
         """Note that a joining node has closed the connection on which it announced itself."""
-        self.diagnosis.sightings.hung_up(peer_id)
+        self.diagnosis.sightings.hung_up(last)

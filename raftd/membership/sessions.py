@@ -54,7 +54,7 @@ class FrameReceiver(Protocol):
     def announced(self, announce: Announce, direct: bool) -> bool:
         """Record a joining node's announcement; return False if it is malformed."""
 
-    def announcements_ended(self, peer_id: int) -> None:
+    def announcements_ended(self, last: Announce) -> None:
         """Note that a joining node has closed the connection on which it announced itself."""
 
     def lost(self, peer_id: int, connection: Connection) -> None:
@@ -163,16 +163,16 @@ class JoinSession(Session):
 
     def __init__(self, peers: FrameReceiver, peer_id: int) -> None:
         self._peers = peers
-        self._node_id = peer_id
         self._announce = Announce(id=peer_id)
 
     def frame(self, frame: PeerFrame) -> bool:
         """Record an announcement."""
-        former, self._announce = self._announce, frame.announce
+        former = self._announce
         if former.id != frame.announce.id or former.addr not in ("", frame.announce.addr):
             return False
-        return self._peers.announced(frame.announce, direct=True)
+        self._announce = frame.announce
+        return self._peers.announced(self._announce, direct=True)
 
     def lost(self) -> None:
         """Handle the end of the connection."""
-        self._peers.announcements_ended(self._node_id)
+        self._peers.announcements_ended(self._announce)

@@ -10,7 +10,7 @@ from typing import Final
 from raftd.config.values import is_ip_address
 from raftd.transport.refusals import Refusals
 from raftwire.limits import MEMBERS_MAX
-from raftwire.proto.peer_pb2 import Sighting
+from raftwire.proto.peer_pb2 import Announce, Sighting
 
 SHARED_FROM_VERSION: Final = 3
 """The cluster version from which members send their sightings."""
@@ -31,22 +31,23 @@ class Sightings:
 
     def __init__(self, refusals: Refusals) -> None:
         self._refusals = refusals
-        self._announcing: dict[int, tuple[str, float]] = {}
+        self._announcing: dict[int, tuple[Announce, float]] = {}
 
-    def announced(self, node_id: int, address: str, now: float) -> None:
+    def announced(self, announce: Announce, now: float) -> None:
         """Record an announcement that came from the node itself."""
-        if node_id in self._announcing or len(self._announcing) < MEMBERS_MAX:
-            self._announcing[node_id] = address, now
+        if announce.id in self._announcing or len(self._announcing) < MEMBERS_MAX:
+            self._announcing[announce.id] = announce, now
 
-    def hung_up(self, node_id: int) -> None:
-        """Forget an announcement, because its connection has closed."""
-        self._announcing.pop(node_id, None)
+    def hung_up(self, last: Announce) -> None:
+        """Forget the last announcement of a closed connection, but not a later one of another."""
+        if last.id in self._announcing and self._announcing[last.id][0] is last:
+            del self._announcing[last.id]
 
     def own(self, now: float) -> Iterator[Sighting]:
         """Yield the announcements and the refusals that may still explain an absence."""
-        for node_id, (address, at) in self._announcing.items():
+        for node_id, (announce, at) in self._announcing.items():
             if (age := _age_ms(at, now)) <= RECENT_MS:
-                yield Sighting(node_id=node_id, announced=address, age_ms=age)
+                yield Sighting(node_id=node_id, announced=announce.addr, age_ms=age)
         for at, seen in (*self._refusals.nodes.values(), *self._refusals.hosts.values()):
             aged = Sighting(age_ms=_age_ms(at, now))
             if not seen.host or aged.age_ms <= RECENT_MS:

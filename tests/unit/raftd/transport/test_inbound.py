@@ -265,6 +265,20 @@ def test_a_node_that_is_no_member_speaks_for_itself_alone() -> None:
     asyncio.run(speak_for_members())
 
 
+def test_an_announcement_ends_only_with_its_own_connection() -> None:
+    async def announce() -> None:
+        peers, said = some_peers(), Hello(kind=Hello.JOIN, node_id=5)
+        unused, abandoned, live = (peers.session(said, cast(Connection, Open())) for _ in range(3))
+        for session in (abandoned, live):
+            assert session.frame(PeerFrame(announce=WAITS))
+        for session in (unused, abandoned, live):
+            assert list(peers.diagnosis.sightings.own(peers.loop.time()))
+            session.lost()
+        assert not list(peers.diagnosis.sightings.own(peers.loop.time()))
+
+    asyncio.run(announce())
+
+
 async def claim_many_ids() -> None:
     peers = some_peers()
     await connect(peers, 7)
