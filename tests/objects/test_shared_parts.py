@@ -1,9 +1,10 @@
 """Attributes that share parts behave in reads as in plain Python; calls get the initial values."""
 
 import random
+from collections import UserDict
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from heapq import heappush
 from itertools import permutations
 from types import SimpleNamespace
@@ -274,3 +275,67 @@ def test_heapq_changes_a_list_that_an_alias_has_lent(member):
         return o._buffers == [[0] * 600 + [600]]
 
     assert member(Buffers, 4).root.look(lambda o: o._buffer and push(o))
+
+
+class Tables(Holder):
+    def __init__(self):
+        super().__init__()
+        self._rows = [[number] for number in range(600)]
+        self._tables = [self._rows]
+        self._shelves = [self._tables]
+        self._pair = self._tables, None  # A tuple leads past the stand-ins.
+
+    @cached_property
+    def sources(self):
+        return [self._rows]
+
+
+def test_the_replacement_of_a_large_part_is_not_searched(member):
+    class Memo(UserDict):
+        def __missing__(self, key):
+            self[key] = None
+
+    def replace(o):
+        assert o._shelves[0][0]
+        assert o._rows
+        o._shelves[0] = memo
+
+    memo = Memo()
+    member(Tables, 4).root.look(replace)
+    assert not memo
+
+
+@pytest.mark.parametrize("size", [None, 3, 600])
+def test_a_linearizable_read_replaces_a_used_part_through_a_tuple(member, size):
+    def replace(o):
+        assert o._tables[0][2]
+        o._pair[0][0] = new
+        return len(o._tables[0] or ())
+
+    new = size and [0] * size
+    before = (node := member(Tables, 4)).call("seen", "_tables")
+    node.root.look(lambda o: o._tables.append(1))
+    assert _fresh(node, replace) == (size or 0)
+    assert not any(new or ())
+    assert node.call("seen", "_tables") == before
+
+
+@pytest.mark.parametrize("keep", [lambda o: o.sources, lambda o: o._inner.append(o._rows)])
+def test_keeping_a_large_container_does_not_reveal_a_memo(member, keep):
+    (node := member(Tables, 4)).root.look(lambda o: (keep(o), o._outer, o._memo.update(new=1)))
+    assert not _fresh(node, lambda o: "new" in o._memo)
+
+
+def test_a_linearizable_read_uses_a_part_during_a_temporary_change(member):
+    def last(o):
+        (rows := o._memo["pair"][0]).reverse()
+        found = o._memo["rows"][0]
+        rows.reverse()
+        return found
+
+    rows = [[number] for number in range(600)]
+    (node := member(Holder, 4)).root._memo.update(rows=rows, pair=(rows, None))
+    before = node.call("seen", "_memo")
+    node.root.look(lambda o: o._memo.update(new=1))
+    assert _fresh(node, last) == [599]
+    assert node.call("seen", "_memo") == before

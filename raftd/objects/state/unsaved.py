@@ -29,6 +29,13 @@ _CONSTANT: Final = (PurePath, tzinfo, frozenset)
 """The first two cache things in themselves."""
 
 
+class Wrapper:
+    """The base of `visits.StandIn`. Only its container counts; the rest changes with each read."""
+
+    __slots__ = ()
+    _part: Any
+
+
 class Unsaved:
     """The objects of undeclared classes, queues and bound methods in a value; false if none."""
 
@@ -106,6 +113,8 @@ def _inside(value: Any, count: int) -> Iterable[Any]:
         return list(value[: count // 2])
     if kind in METHODS:
         return [value.__self__]
+    if issubclass(kind, Wrapper):
+        return [value._part]
     found = list(slot_values(value))
     for base in _bases(kind):
         # Half, so that a long container leaves some for the attributes beside it.

@@ -21,7 +21,7 @@ from raftd.objects.state.containers import shallow_copy
 from raftd.objects.state.equality import are_equal, fingerprint
 from raftd.objects.state.identities import rejoin_keys
 from raftd.objects.state.private import is_watched, mutable_parts, repeated_parts, save
-from raftd.objects.state.unsaved import Unsaved
+from raftd.objects.state.unsaved import Unsaved, Wrapper
 
 LARGE_ITEMS: Final = 500
 """A container with more items than this, those of the containers in it included, has a stand-in."""
@@ -168,6 +168,7 @@ class Visit:
         self._saved: dict[Path, tuple[Any, Saved]] = {}  # A part, and a copy from before its use.
         self._past, self._measured_at = _Past(), LARGE_ITEMS
         self._lent: dict[int, StandIn] = {}  # By the id of their container.
+        self._parents: dict[Path, Any] = {}  # The first large container that each path has led to.
         self._for_aliases: dict[Path, Any] = {}  # The containers that it watches for other visits.
 
     def lend(self, path: Path, part: Any) -> Any:
@@ -199,6 +200,7 @@ class Visit:
                 found._fill()
         found._visit, found._has_inner, self._lent[id(part)] = self, False, found
         self._lenders[id(part)] = self, path, part
+        self._parents.setdefault(path, part)
         if type(part) is list and not self._can_reload:
             for first in part[:1]:  # ``heappop`` hands it out unseen.
                 if can_change(first) and not is_large(first):
@@ -303,10 +305,13 @@ class Visit:
             return value
         for path, (part, before) in reversed(self._saved.items()):
             parent, item = part_at(self.value, path[:-1]), part if is_intact else before.copy
+            if parent is not self._parents.get(path[:-1]):  # Such as a replacement by an alias.
+                continue
             _set_item(type(parent), parent, path[-1], item)
             if (stand_in := self._lent.get(id(parent))) is not None:
                 stand_in._hold(path[-1], item)
-        return self.value
+        # It may have saved an item while another route had changed it.
+        return self.former() if is_intact and not has_aliases and self.changes() else self.value
 
     def former(self) -> Any:
         """Return a copy of the value as it was, even while another thread runs the read."""
@@ -346,6 +351,8 @@ def _has_large_object(value: Any) -> bool:
 def part_at(value: Any, path: Path) -> Any:
     try:
         for key in path:
+            if type(value) not in _STAND_INS:  # A replacement, whose code must not run.
+                return _ABSENT
             if isinstance(value, set):
                 return key if key in value else _ABSENT
             value = dict.get(value, key, _ABSENT) if isinstance(value, dict) else value[key]
@@ -367,12 +374,11 @@ def _set_item(kind: Any, container: Any, key: Any, item: Any) -> None:
         kind.__setitem__(container, key, item)
 
 
-class StandIn(ItemView):
+class StandIn(ItemView, Wrapper):
     """Outside a read it passes everything on to its container, and saves nothing."""
 
     _kind: Any  # The class of the container.
     _base: Any  # The built-in class in which the stand-in holds the items.
-    _part: Any
     _path: Path
     _visit: Visit | None = None
     _has_inner = False  # It has lent a stand-in, which a route past it would leave outdated.
