@@ -339,3 +339,22 @@ def test_a_linearizable_read_uses_a_part_during_a_temporary_change(member):
     node.root.look(lambda o: o._memo.update(new=1))
     assert _fresh(node, last) == [599]
     assert node.call("seen", "_memo") == before
+
+
+def test_an_assigned_attribute_is_no_alias_even_if_its_former_id_returns(member):
+    root = (node := member(Tables, 4)).root
+    recycled, root._shelves = root._shelves, []
+    recycled.clear()  # Python does the same when it reuses the memory of a freed list.
+    root._shelves = recycled
+    root.look(lambda o: o._rows.append(1))
+    root._shelves.append(5)
+    node.call("seen", "_rows")
+    assert root._shelves == [5]
+
+
+def test_an_augmented_assignment_keeps_an_alias(member):
+    root = (node := member(Tables, 4)).root
+    root._shelves += [5]
+    before = node.call("seen", "_shelves")
+    root.look(lambda o: o._rows.append(1))
+    assert node.call("seen", "_shelves") == before

@@ -77,9 +77,20 @@ def group_of(state: State, key: Attribute) -> _Values:
     """Return the values of an attribute and its aliases; none if it has no alias."""
     found = {}
     for reference, other, identity in state.aliases.get(key, ()):
-        if (holder := reference()) and id(value := _value_for_calls(holder, other)) == identity:
+        if (holder := reference()) is None or other not in holder.aliases:
+            continue
+        if id(value := _value_for_calls(holder, other)) == identity:
             found[holder, other] = value
     return found if len(found) > 1 and (state, key) in found else {}
+
+
+def note_assignment(state: State, key: Attribute, value: tuple[Any, ...]) -> None:
+    """Take an attribute out of its group if the program gives it another value, or none.
+
+    Its former value may be freed now, and a later one may get the same id.
+    """
+    if key in state.aliases and not is_it(value, _value_for_calls(state, key)):
+        state.aliases.pop(key, None)
 
 
 def forget_aids(state: State, key: Attribute) -> None:
