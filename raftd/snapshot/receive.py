@@ -97,6 +97,15 @@ class Receiver:
             session.lost()
             session.wire.hang_up()
 
+    def drop_obsolete_parts(self) -> None:
+        """Delete the partial files that this node has passed, unless a transfer may use one.
+
+        The end of a transfer calls this too, because an idle cluster applies no further entry.
+        """
+        # A repair takes a snapshot of an applied index.
+        if not self.busy and not self._node.cluster.outvoted_at:
+            self._files.drop_obsolete_parts(self._applier.index)
+
     def start(self, session: "SnapshotSession") -> asyncio.Task[None]:
         """Start the task that serves a new snapshot connection."""
         task = asyncio.create_task(self._run(session))
@@ -140,6 +149,7 @@ class Receiver:
             session.wire.may_idle = False
             if self._session is session:
                 self._session = None
+                self.drop_obsolete_parts()
         if not reason:
             session.send_result()
             await self._free_inactive_epoch()
@@ -235,6 +245,7 @@ class Receiver:
         self._opening = None
         if not task.cancelled():
             task.exception()  # Or asyncio would log it if the transfer has ended.
+        self.drop_obsolete_parts()
 
     async def _download(
         self, session: "SnapshotSession", manifest: SnapshotManifest

@@ -100,13 +100,10 @@ class Snapshots:
         """Do due housekeeping and start a periodic snapshot. Called after entries are applied."""
         if self._sender.busy and self._node.raft.leader_id not in (0, self._node.id):
             self._sender.forget_all()
-        if self._receiver.busy:
-            self._receiver.end_obsolete()
-        else:
-            if not self._node.cluster.outvoted_at:  # A repair takes a snapshot of an applied index.
-                self.files.drop_obsolete_parts(self._applier.index)
-            if self._unverified:
-                self._verify_files()
+        self._receiver.end_obsolete()
+        self._receiver.drop_obsolete_parts()
+        if self._unverified and not self._receiver.busy:
+            self._verify_files()
         self._maker.consider()
 
     def _is_own(self, file: SnapshotFile) -> bool:

@@ -58,3 +58,39 @@ def test_a_download_ends_when_the_log_has_made_it_obsolete(needed):
     receiver._session = session
     Snapshots.consider(mock.Mock(_receiver=receiver))
     assert session.lost.called == session.wire.hang_up.called == (not needed)
+
+
+@pytest.mark.parametrize("is_opening", [False, True])
+@pytest.mark.parametrize("outvoted_at", [0, 5])
+def test_an_obsolete_part_is_deleted_without_another_entry(monkeypatch, is_opening, outvoted_at):
+    monkeypatch.setattr("raftd.snapshot.receive._parse_offer", lambda *_: mock.Mock(size=1))
+    node, replica, files = mock.Mock(), mock.Mock(), mock.Mock()
+    node.raft.term, node.cluster.outvoted_at, node.config.min_free_disk = 3, outvoted_at, 0
+    replica.applier.index = replica.store.kv.free_bytes.return_value = 10
+    files.find.return_value, files.bytes_present.return_value = None, 0
+
+    async def take_turns():
+        for _ in range(10):
+            await asyncio.sleep(0)
+
+    async def run():
+        opened = asyncio.Event()
+
+        async def open_part(_):
+            if is_opening:
+                await opened.wait()
+            return mock.Mock(offset=0, complete=False)
+
+        receiver = Receiver(node, replica, files, *(mock.MagicMock() for _ in range(5)))
+        receiver._threads.run = open_part
+        SnapshotSession(receiver, 2, mock.Mock()).frame(PeerFrame(offer={}))
+        await take_turns()
+        assert receiver.busy
+        receiver.end_obsolete()
+        await take_turns()
+        assert not (is_opening and files.drop_obsolete_parts.called)
+        opened.set()
+        await take_turns()
+
+    asyncio.run(run())
+    assert files.drop_obsolete_parts.called == (not outvoted_at)
