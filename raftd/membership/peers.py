@@ -494,7 +494,7 @@ class Peers:
     def session(self, hello: Hello, connection: Connection) -> Session:
         """Return the session that handles a new connection's frames."""
         if hello.kind == Hello.JOIN:
-            return JoinSession(self, hello.node_id)
+            return JoinSession(self, hello.node_id, self.diagnosis.sightings)
         if hello.kind == Hello.RESTORED:
             return Session()
         if len(self.contacts) >= MEMBERS_MAX:
@@ -584,15 +584,9 @@ class Peers:
             self._log.info("a node waits to be added", peer=announce.id, addr=announce.addr)
         if announce.HasField("support"):
             self.versions.checks.waits(announce.id, announce.support)
-        if direct:
-            self.diagnosis.sightings.announced(announce, self.loop.time())
         leader_id = self.node.raft.leader_id
         if direct and leader_id and leader_id != self.node.id:
             frame = PeerFrame()
             frame.announce.CopyFrom(announce)
             self.send_frame(leader_id, frame)
         return True
-
-    def announcements_ended(self, last: Announce) -> None:
-        """Note that a joining node has closed the connection on which it announced itself."""
-        self.diagnosis.sightings.hung_up(last)

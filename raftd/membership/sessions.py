@@ -12,6 +12,7 @@ from raftd.duties.versions import Versions
 from raftd.membership.contacts import Contacts
 from raftd.membership.peer_requests import Relays
 from raftd.membership.rollback import StrandedRollback
+from raftd.membership.sightings import Sightings
 from raftd.transport.inbound import Connection, Session
 from raftd.transport.links import LinkState, Outbound
 from raftwire.peer import Hello, PeerFrame, Relay
@@ -53,9 +54,6 @@ class FrameReceiver(Protocol):
 
     def announced(self, announce: Announce, direct: bool) -> bool:
         """Record a joining node's announcement; return False if it is malformed."""
-
-    def announcements_ended(self, last: Announce) -> None:
-        """Note that a joining node has closed the connection on which it announced itself."""
 
     def lost(self, peer_id: int, connection: Connection) -> None:
         """Forget a closed connection."""
@@ -161,8 +159,10 @@ class Protocol1Session(PeerSession):
 class JoinSession(Session):
     """The frames of a node that waits to be added: repeated, identical announcements."""
 
-    def __init__(self, peers: FrameReceiver, peer_id: int) -> None:
+    def __init__(self, peers: FrameReceiver, peer_id: int, sightings: Sightings) -> None:
         self._peers = peers
+        self._sightings = sightings
+        self._opened_at = peers.loop.time()
         self._announce = Announce(id=peer_id)
 
     def frame(self, frame: PeerFrame) -> bool:
@@ -171,8 +171,11 @@ class JoinSession(Session):
         if former.id != frame.announce.id or former.addr not in ("", frame.announce.addr):
             return False
         self._announce = frame.announce
-        return self._peers.announced(self._announce, direct=True)
+        if not self._peers.announced(self._announce, direct=True):
+            return False
+        self._sightings.announced(self, self._announce, self._peers.loop.time())
+        return True
 
     def lost(self) -> None:
         """Handle the end of the connection."""
-        self._peers.announcements_ended(self._announce)
+        self._sightings.hung_up(self, self._opened_at)

@@ -5,11 +5,10 @@ passes on in its status reports whom it has refused, and who announces itself to
 """
 
 from collections.abc import Container, Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftd.config.values import is_ip_address
 from raftd.transport.refusals import Refusals
-from raftwire.limits import MEMBERS_MAX
 from raftwire.proto.peer_pb2 import Announce, Sighting
 
 SHARED_FROM_VERSION: Final = 3
@@ -26,28 +25,41 @@ Witnessed = tuple[int, Sighting]
 """A member, and one of its sightings."""
 
 
+class _Announcement(NamedTuple):
+    at: float
+    node_id: int
+    address: str
+
+
 class Sightings:
     """This node's own sightings."""
 
     def __init__(self, refusals: Refusals) -> None:
         self._refusals = refusals
-        self._announcing: dict[int, tuple[Announce, float]] = {}
+        self._announcing: dict[object, _Announcement] = {}  # The last one of each open connection.
 
-    def announced(self, announce: Announce, now: float) -> None:
+    def announced(self, connection: object, announce: Announce, now: float) -> None:
         """Record an announcement that came from the node itself."""
-        if announce.id in self._announcing or len(self._announcing) < MEMBERS_MAX:
-            self._announcing[announce.id] = announce, now
+        self._announcing[connection] = _Announcement(now, announce.id, announce.addr)
 
-    def hung_up(self, last: Announce) -> None:
-        """Forget the last announcement of a closed connection, but not a later one of another."""
-        if last.id in self._announcing and self._announcing[last.id][0] is last:
-            del self._announcing[last.id]
+    def hung_up(self, connection: object, opened_at: float) -> None:
+        """Forget what a node has announced on a closed connection, or before it opened that one.
+
+        A proxy may keep an earlier connection open after the node has given it up.
+        """
+        if (ended := self._announcing.pop(connection, None)) is not None:
+            self._announcing = {
+                other: one
+                for other, one in self._announcing.items()
+                if one.node_id != ended.node_id or one.at >= opened_at
+            }
 
     def own(self, now: float) -> Iterator[Sighting]:
         """Yield the announcements and the refusals that may still explain an absence."""
-        for node_id, (announce, at) in self._announcing.items():
+        latest = {one.node_id: one for one in sorted(self._announcing.values())}
+        for at, node_id, address in latest.values():
             if (age := _age_ms(at, now)) <= RECENT_MS:
-                yield Sighting(node_id=node_id, announced=announce.addr, age_ms=age)
+                yield Sighting(node_id=node_id, announced=address, age_ms=age)
         for at, seen in (*self._refusals.nodes.values(), *self._refusals.hosts.values()):
             aged = Sighting(age_ms=_age_ms(at, now))
             if not seen.host or aged.age_ms <= RECENT_MS:

@@ -189,6 +189,7 @@ class Open:
     """A connection that records whether it was closed."""
 
     host = "10.0.0.2"
+    is_used = True
 
     def __init__(self) -> None:
         self.hung_up = False
@@ -265,16 +266,34 @@ def test_a_node_that_is_no_member_speaks_for_itself_alone() -> None:
     asyncio.run(speak_for_members())
 
 
-def test_an_announcement_ends_only_with_its_own_connection() -> None:
+@pytest.mark.parametrize(
+    ("steps", "runs"),
+    [
+        ("a:opens a:announces b:opens b:announces", True),
+        ("a:opens a:announces b:opens b:ends", True),
+        ("a:opens a:announces b:opens b:announces a:ends", True),
+        ("a:opens a:announces b:opens b:announces a:ends b:ends", False),
+        ("a:opens a:announces b:opens b:announces b:ends", False),
+        ("a:opens b:opens b:announces a:announces a:ends", True),
+        ("a:opens b:opens b:announces a:announces b:ends", True),
+        ("a:opens b:opens a:announces b:announces b:ends", True),
+    ],
+)
+def test_an_announcement_outlasts_the_other_connections_of_its_node(steps: str, runs: bool) -> None:
     async def announce() -> None:
         peers, said = some_peers(), Hello(kind=Hello.JOIN, node_id=5)
-        unused, abandoned, live = (peers.session(said, cast(Connection, Open())) for _ in range(3))
-        for session in (abandoned, live):
-            assert session.frame(PeerFrame(announce=WAITS))
-        for session in (unused, abandoned, live):
-            assert list(peers.diagnosis.sightings.own(peers.loop.time()))
-            session.lost()
-        assert not list(peers.diagnosis.sightings.own(peers.loop.time()))
+        peers.loop = loop = MagicMock()
+        sessions = {}
+        for number, step in enumerate(steps.split()):
+            loop.time.return_value = number / 10
+            name, event = step.split(":")
+            if event == "opens":
+                sessions[name] = peers.session(said, cast(Connection, Open()))
+            elif event == "announces":
+                assert sessions[name].frame(PeerFrame(announce=WAITS))
+            else:
+                sessions[name].lost()
+        assert len(list(peers.diagnosis.sightings.own(loop.time()))) == runs
 
     asyncio.run(announce())
 
