@@ -59,8 +59,8 @@ class Contacts(dict[int, Contact]):
         return contact.heard if (contact := self.get(peer_id)) else never
 
     def connection(self, peer_id: int) -> Connection | None:
-        """Return a peer's current connection."""
-        return contact.connection if (contact := self.get(peer_id)) else None
+        """Return the connection that a peer sends on; its newest if it has used none yet."""
+        return (contact.in_use() or contact.connection) if (contact := self.get(peer_id)) else None
 
     def connected(self) -> set[int]:
         """Return the peers that have a connection."""

@@ -67,6 +67,7 @@ def test_a_link_stays_until_a_later_connection_is_used(contacts, timers, late, m
     assert sum(not one.hang_up.called for one in others) <= CONNECTIONS_OF_PEER_MAX // 2
     pass_time(timers)
     link.hang_up.assert_not_called()
+    assert contacts.connection(2) is link
     if moves:
         others[-1].is_used = True
     else:
