@@ -532,3 +532,28 @@ def test_only_a_node_with_a_term_waits_for_a_lease_after_its_start(term: int) ->
     member.storage.wl().mut_hard_state().term = term
     member.storage.wl().mut_hard_state().commit = term
     assert member._start().raft.lease_granted_until == (10 if term else 0)
+
+
+def test_a_given_lease_ends_by_election_ticks() -> None:
+    member = a_member(**LEASE)
+    member.receive(MsgHeartbeat, 2, term=2)
+    for _ in range(2 * member.raft.config.election_tick):
+        member.raft.tick_election()
+    assert of_type(member.pump(), MsgRequestVote)
+
+
+def test_a_held_lease_ends_by_heartbeat_ticks() -> None:
+    leader = a_leader(**LEASE)
+    leader.heard(2, ask(leader))
+    assert not ask(leader, b"by lease")
+    for _ in range(leader.raft.config.election_tick):
+        leader.raft.tick_heartbeat()
+    leader.pump()
+    assert ask(leader, b"by quorum")
+
+
+def test_time_passes_if_the_election_timer_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    raft = a_member(**LEASE).raft
+    monkeypatch.setattr(raft, "tick_election", lambda: False)
+    raft.tick()
+    assert raft.ticks == 1
