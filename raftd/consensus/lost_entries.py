@@ -85,7 +85,6 @@ class LostEntries:
         self._ends: dict[int, _Place] = {}
         self._voters_of: dict[int, set[int]] = {}
         self._last_entries: dict[int, _Place] = {}  # As members report them, also if complete.
-        self._counted_by: set[int] = set()  # The incomplete members that take this one for a voter.
         # While it is incomplete: the last heartbeat's term, and the commit index that it claims.
         self._claimed = _Place(0, 0)
         self._disproof = ""  # Why this log is known to differ from that leader's up to there.
@@ -324,8 +323,14 @@ class LostEntries:
         return self._cluster.turned_away and bool(self._context.unapplied("FINALIZE"))
 
     def must_finish_removal(self) -> bool:
-        """Return whether this removed node campaigns, because an incomplete log may wait for it."""
-        return self._holds_removal() and any(map(self._cluster.reachable, self._counted_by))
+        """Return whether this removed node campaigns, because the voters may wait for its log.
+
+        Those that accept its connection have not applied the removal. Without a quorum of them it
+        could only raise the term.
+        """
+        prs = self._raft.prs
+        linked = {self._context.id, *filter(self._cluster.reachable, prs.voter_ids())}
+        return self._holds_removal() and prs.has_quorum(linked)
 
     def _kind_after(self, index: int) -> str:
         """Return the kind of the next unapplied membership entry; "" if there is none."""
@@ -359,11 +364,8 @@ class LostEntries:
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])
         if self._enough is not None and peer_id == self._raft.leader_id:
             self._compare_with_claim(report.term, _Place(report.term, report.index))
-        self._counted_by.discard(peer_id)
         if report.incomplete and peer_id in self._raft.prs.progress:
             self._cluster.incomplete.add(peer_id)
-            if self._context.id in report.voters:
-                self._counted_by.add(peer_id)
         else:
             self._cluster.incomplete.discard(peer_id)
 

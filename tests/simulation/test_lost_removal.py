@@ -1,4 +1,4 @@
-"""A voter loses the end of a change, while nodes that were refused as removed still have it."""
+"""The remaining voters lack the end of a change, while the former ones still have it."""
 
 import pytest
 
@@ -86,3 +86,45 @@ def shrink_and_lose(run, voters, lost, without_write=()):
     run.mend_all()
     assert run.serves(20_000.0)
     assert run.wait(5000.0, lambda: run.world.leader() is first)
+
+
+def test_removed_voters_with_longer_logs_replace_a_failed_leader(cluster):
+    run = cluster()
+    nodes = run.world.nodes
+    done(run, 1, kind=Change.BEGIN, voters=[1, 4, 5], addrs={4: "host4", 5: "host5"})
+    run.wait(3000.0)
+    for node_id in 2, 3, 4, 5:
+        withhold_commits(nodes[node_id].raft)
+    leader, commit = nodes[1].engine, nodes[1].raft.maybe_commit
+    leader.raft.maybe_commit = lambda: not leader.raft.membership_log and commit()
+    ask(run.world, 1, 5.0, member_change=Change(kind=Change.FINALIZE, unsafe=True))
+    run.wait(200.0)
+    run.sever(apart([1], [4, 5]))
+    leader.call(lambda: leader.raw.propose(b"", b""))
+    run.wait(50.0)
+    leader.call(commit)
+    await_refusal(run, [nodes[2], nodes[3]])
+    run.kill(1)
+    del nodes[4].raft.step, nodes[5].raft.step
+    assert run.wait(10_000.0, lambda: run.world.leader() in (nodes[4], nodes[5]))
+
+
+def test_removed_voters_do_not_campaign_among_themselves(cluster):
+    run = cluster(5)
+    nodes = run.world.nodes
+    done(run, 1, kind=Change.BEGIN, voters=[1, 2, 3])
+    run.wait(3000.0)
+    nodes[4].note_end()
+    assert run.serves(5000.0)
+    run.wait(200.0)
+    lose_sector(run, 4)
+    run.sever(apart([4], [1, 2, 3]))
+    run.world.start(4)
+    run.wait(1000.0)
+    withhold_commits(nodes[5].raft)
+    done(run, 1, kind=Change.FINALIZE, unsafe=True)
+    await_refusal(run, [nodes[5]])
+    assert 4 in nodes[5].engine.cluster.incomplete
+    campaigns = []
+    nodes[5].raft.campaign = campaigns.append
+    assert not run.wait(5000.0, lambda: bool(campaigns))
