@@ -239,17 +239,26 @@ def make_plan(
     lost = sorted(set().union(*voter_sets) - alive)
     # A node with an incomplete log waits for all voters; see `raftd.consensus.lost_entries`.
     electors = alive - _incomplete(reports) if lost else alive
-    if all(len(voters & electors) >= majority(len(voters)) for voters in voter_sets) and not force:
+    has_quorum = all(len(voters & electors) >= majority(len(voters)) for voters in voter_sets)
+    holders = _only_copies(reports, set().union(*voter_sets))
+    # The voters would wait for those entries, or replace them. A change may let a holder lead.
+    is_stuck = bool(holders) and not _pending_changes(reports)
+    if has_quorum and not (is_stuck or force):
         raise RecoveryRefused(
             in_lines(
                 f"nodes {_ids(alive)} are a majority of the voters {_ids(newest.voters)}: start"
                 " them, and the cluster continues by itself with all the data that they have",
-                *_unless_stuck(reports),
+                *_unless_stuck(reports, holders),
                 REPLACE,
             )
         )
     best = _choose(reports, newest, chosen, force=force)
     risks = list(_risks(best, reports, newest, lost))
+    if is_stuck and not risks:
+        risks.append(
+            f"acknowledged entries after entry {best.last_index}, because the voters have lost"
+            f" committed entries that node {_ids(holders)} still has"
+        )
     others = sorted(alive - {best.node_id})
     removed = sorted({*members, *map(int, newest.addresses), *alive} - {best.node_id})
     return Plan(
@@ -272,10 +281,30 @@ def make_plan(
     )
 
 
-def _unless_stuck(reports: Sequence[Report]) -> Iterable[str]:
-    """Yield advice for the cases in which a surviving majority may still elect no leader."""
+def _only_copies(reports: Sequence[Report], voters: set[int]) -> list[int]:
+    """Return the removed nodes and learners with committed entries that surviving voters lack."""
+    logs = [report for report in reports if report.node_id in voters]
+    return [
+        one.node_id
+        for one in reports
+        if logs and all(common_prefix(log, one) < one.commit for log in logs)
+    ]
+
+
+def _pending_changes(reports: Sequence[Report]) -> list[int]:
+    """Return the indexes of the membership changes that no survivor has applied."""
     applied = max(report.applied for report in reports)
-    if changes := [i for one in reports for i in one.conf_unapplied if i > applied]:
+    return [index for one in reports for index in one.conf_unapplied if index > applied]
+
+
+def _unless_stuck(reports: Sequence[Report], holders: Sequence[int]) -> Iterable[str]:
+    """Yield advice for the cases in which a surviving majority may still elect no leader."""
+    if holders:
+        yield (
+            f"but only node {_ids(holders)} has the last committed entries: if they all run and"
+            " elect no leader, plan again with --force"
+        )
+    if changes := _pending_changes(reports):
         yield (
             f"but the membership change in entry {min(changes)} may need other nodes: if the"
             " survivors elect no leader, follow the advice of `raftctl health`"

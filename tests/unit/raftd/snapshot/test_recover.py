@@ -104,6 +104,20 @@ def test_an_only_old_voter_that_has_lost_entries_is_left_out_of_the_next_plan(gr
     assert plan(longer).last_index == 105
 
 
+@pytest.mark.parametrize("incomplete", [True, False])
+@pytest.mark.parametrize("learners", [[], [3]])
+@pytest.mark.parametrize("voters", [[1], [1, 2]])
+def test_entries_that_all_voters_have_lost_are_recovered(voters, learners, incomplete) -> None:
+    torn = [report(node_id, incomplete=incomplete) for node_id in voters]
+    former = report(3, 105, commit=105, config_index=90, voters=voters, learners=learners)
+    made = plan(*torn, former)
+    assert (made.node_id, made.may_lose) == (3, True)
+    with pytest.raises(RecoveryRefused, match="continues by itself"):
+        plan(*torn, replace(former, commit=100))
+    with pytest.raises(RecoveryRefused, match=r"only node 3 has .* --force"):
+        plan(*torn, replace(former, conf_unapplied=[105]))
+
+
 def test_the_survivor_with_the_newest_log_is_chosen() -> None:
     five = of(1, 2, 3, 4, 5)
     later = report(2, last=95, term=4, runs=[[2, 1], [40, 2], [80, 3], [91, 4]], **five)
