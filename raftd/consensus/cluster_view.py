@@ -412,6 +412,7 @@ class ClusterView:
             remedies=self._remedies(missing),
             lost_voters=self.lost_voters,
             longer_logs=self.longer_logs,
+            only_copies=() if self.leader else self.sync.only_copies(),
             unmet=tuple(sorted(self.unmet)),
             has_data=self.has_data,
             incomplete=sorted(self.incomplete.intersection(self._raft.prs.ids()) - missing.keys()),

@@ -60,6 +60,8 @@ class Facts:
     lost_voters: Sequence[int] = ()
     # While this log is that of the only (old) voter, and incomplete: the nodes with later writes.
     longer_logs: Sequence[int] = ()
+    # The removed nodes and learners with committed entries that all their voters have lost.
+    only_copies: Sequence[int] = ()
     # The members that refuse writes.
     refusals: Mapping[int, Problem] = field(default_factory=dict)
     # The members whose data differs from this node's, without a majority on either side.

@@ -51,6 +51,11 @@ _START_ALL: Final = (
     "with such a log, remove incomplete.json from their data directories, and start them again"
 )
 
+_RECOVER_ALL: Final = (
+    "start all old and new voters; if one is lost permanently, or they all run and elect no "
+    "leader, stop all nodes and follow raftctl-recover(1), including removed nodes and learners"
+)
+
 
 @dataclass(frozen=True, slots=True)
 class Health:
@@ -466,6 +471,8 @@ def why_no_leader(facts: Facts) -> Problem:
         )
     if (lag := _catching_up(facts)) is not None:
         return lag
+    if facts.only_copies and facts.incomplete:
+        return election_waits([*facts.incomplete], [*facts.only_copies], _RECOVER_ALL)
     majorities = _majorities(facts)
     without_quorum = [(voters, up) for voters, up in majorities if len(up) < majority(len(voters))]
     if not without_quorum and _reaches_leader(facts):

@@ -57,6 +57,9 @@ class _Log(NamedTuple):
     voters: list[set[int]]  # The applied ones: two sets if joint, none if it runs 0.3.0.
     end: tuple[int, int]
     finalize: tuple[int, int]  # An unapplied one; zeros if there is none, or it runs 0.3.0.
+    # The nodes that may lead by this log, and the entry that it asks a candidate to have.
+    candidates: frozenset[int] = frozenset()
+    required: tuple[int, int] = (0, 0)
 
 
 def _halves(*lists: Sequence[int]) -> list[set[int]]:
@@ -142,10 +145,13 @@ class Sync:
 
     def heard_log(self, peer_id: int, report: LogReport) -> None:
         """Record a member's report of its log."""
+        holder = [peer_id] if report.rollback_index else []  # See `StrandedRollback`.
         self._logs[peer_id] = _Log(
             _halves(report.applied_voters, report.applied_voters_outgoing),
             max((report.term, report.index), (report.last_term, report.last_index)),
             (report.finalize_term, report.finalize_index),
+            frozenset([*report.voters[: 2 * MEMBERS_MAX], *holder]),
+            (report.term, report.index),
         )
 
     def forget(self, peer_id: int) -> None:
@@ -235,12 +241,10 @@ class Sync:
 
         If any log has that entry, so may those of which there is no report.
         """
-        own, log = self._own_voters(), self._raft.raft_log
-        halves = self.later_voters() or own
+        halves = self.later_voters() or self._own_voters()
         if len(halves) < 2:
             return set()
-        end = log.last_term(), log.last_index()
-        logs = self._logs | {self._raft.id: _Log(own, end, self.own_finalize())}
+        logs = self._all_logs()
         entries = [one.finalize for one in logs.values() if self._is_undecided(one.finalize[1])]
         if not entries:
             return set()
@@ -249,6 +253,28 @@ class Sync:
         # A later leader has overruled an entry if a longer log lacks it.
         ends = [logs[k].end for k in holders & old & logs.keys() if _lacks_finalize(logs[k])]
         return {k for k in holders if not ends or (k in logs and logs[k].end > max(ends))}
+
+    def only_copies(self) -> list[int]:
+        """Return the nodes that cannot lead, but have committed entries that all voters lack."""
+        logs = self._all_logs()
+        return sorted(
+            member
+            for member, log in logs.items()
+            if log.candidates
+            and all(k in logs and logs[k].end < log.required for k in log.candidates)
+        )
+
+    def _all_logs(self) -> dict[int, _Log]:
+        raft, log = self._raft, self._raft.raft_log
+        own = _Log(
+            self._own_voters(),
+            (log.last_term(), log.last_index()),
+            self.own_finalize(),
+            # An unapplied change may let any member lead.
+            frozenset(raft.prs.ids() if raft.membership_log else raft.prs.voter_ids()),
+            (log.term(log.committed), log.committed),
+        )
+        return self._logs | {raft.id: own}
 
     def rolling_back(self) -> bool:
         """Return whether this log has a Rollback of the latest reported change."""

@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftd.consensus.health import why_no_leader
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
 from tests.simulation.test_combined import apart, change, cluster, done, heal, lose_sector
@@ -128,3 +129,23 @@ def test_removed_voters_do_not_campaign_among_themselves(cluster):
     campaigns = []
     nodes[5].raft.campaign = campaigns.append
     assert not run.wait(5000.0, lambda: bool(campaigns))
+
+
+@pytest.mark.parametrize("down", [set(), {3}])
+@pytest.mark.parametrize("learners", [[], [2]])
+def test_health_names_the_former_voter_with_the_only_copy(cluster, learners, down):
+    run = cluster()
+    nodes = run.world.nodes
+    done(run, 1, kind=Change.BEGIN, voters=[1], learners=learners)
+    run.wait(3000.0)
+    run.kill(3)
+    nodes[1].note_end()
+    done(run, 1, kind=Change.FINALIZE, unsafe=True)
+    run.wait(1000.0)
+    lose_sector(run, 1)
+    run.mend_all(but=down)
+    assert not run.serves(5000.0)
+    for node_id in 1, *learners:
+        problem = why_no_leader(nodes[node_id].engine.cluster.facts())
+        assert "the only copy may be on node 2" in problem.text
+        assert "including removed nodes" in problem.advice

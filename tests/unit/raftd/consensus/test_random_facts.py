@@ -99,6 +99,7 @@ def random_facts(rng: Random) -> Facts:
         incomplete=incomplete,
         lost_voters=some(rng, IDS - {node}) if node in incomplete else (),
         longer_logs=some(rng, IDS - {node}, 0.3) if is_alone else (),
+        only_copies=some(rng, IDS, 0.05) if incomplete else (),
         refusals=dict.fromkeys(some(rng, IDS | {node}), FULL),
         differing=some(rng, others),
         outvoted=dict.fromkeys(some(rng, members | {node}), 9),
