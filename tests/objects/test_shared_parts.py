@@ -8,6 +8,7 @@ from functools import cached_property, partial
 from heapq import heappush
 from itertools import permutations
 from types import SimpleNamespace
+from typing import ClassVar
 
 import pytest
 
@@ -358,3 +359,48 @@ def test_an_augmented_assignment_keeps_an_alias(member):
     before = node.call("seen", "_shelves")
     root.look(lambda o: o._rows.append(1))
     assert node.call("seen", "_shelves") == before
+
+
+@pytest.mark.parametrize("kind", ["read", "setter"])
+def test_an_augmented_assignment_keeps_an_alias_that_is_in_use(member, kind):
+    with _running(node := member(Holder, 4), kind, lambda o: o._outer):
+        node.root._outer += []
+    node.root.look(lambda o: o._inner.append(1))
+    assert node.call("seen", "_outer") == "[[]]"
+
+
+def _with_class_aliases():
+    class Root(Holder):
+        _rows: ClassVar = []
+        _tables: ClassVar = [_rows]
+
+        def __init__(self):
+            self._shelves, self._same = [self._rows], self._rows
+
+    return Root
+
+
+def test_a_failed_deletion_keeps_an_alias(member):
+    node = member(_with_class_aliases(), 4)
+    with pytest.raises(AttributeError):
+        del node.root._tables
+    node.root.look(lambda o: o._rows.append(1))
+    assert node.call("seen", "_tables") == "[[]]"
+
+
+def test_the_start_of_another_node_leaves_an_assigned_attribute_out(member):
+    root = (node := member(kind := _with_class_aliases(), 4)).root
+    recycled, root._shelves = root._shelves, []
+    recycled.clear()
+    root._shelves = recycled
+    member(kind, 4)
+    root.look(lambda o: o._rows.append(1))
+    root._shelves.append(5)
+    assert node.call("seen", "_shelves") == "[5]"
+
+
+def test_the_end_of_a_read_leaves_an_assigned_attribute_out(member):
+    with _running(node := member(Tables, 4), "read", lambda o: o._rows.append(1)):
+        node.root._shelves = []
+    # It would have the id of a freed copy, which a later value gets only by chance.
+    assert ("", "_shelves") not in node.machine.state.aliases

@@ -213,7 +213,7 @@ def intercept(instance: Stateful, name: str, *value: Any) -> bool:
         return is_plain
     if watch := _watch_of(instance, state, (path, name)):
         return watch.set(instance, (path, name), value)
-    aliases.note_assignment(state, (path, name), value)
+    aliases.note_assignment(state, instance, (path, name), *value)
     state.untraced.pop((path, name), None)  # The program means it.
     state.read_aids.pop((path, name), None)
     return False

@@ -6,11 +6,11 @@ copies share the same parts, and so are aliases in turn.
 
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.state import private
-from raftd.objects.state.base import attributes_of, is_private, layout
+from raftd.objects.state.base import Stateful, attributes_of, is_private, layout
 from raftd.objects.state.equality import are_equal, is_it
 from raftd.objects.state.state import Attribute, State
 from raftd.objects.state.visits import Aids, Saved, is_large
@@ -39,8 +39,8 @@ def note_aliases(state: State) -> None:
             for holder, known in list(_holders.items()) if parts else ():
                 for other in {known[each] for each in known.keys() & parts.keys()}:
                     if holder is state or _still_holds(holder, other.key, parts):
-                        group = state.aliases.get(key, {alias})
-                        _assign(group | holder.aliases.get(other.key, {other}))
+                        group = state.aliases.setdefault(key, {alias})
+                        _assign(group | holder.aliases.setdefault(other.key, {other}))
             own.update(dict.fromkeys(parts, alias))
 
 
@@ -58,8 +58,15 @@ def _still_holds(state: State, key: Attribute, parts: dict[int, Any]) -> bool:
     return not parts.keys().isdisjoint(private.mutable_parts(_value_for_calls(state, key)))
 
 
+def _remaining(group: Iterable[_Alias]) -> Iterator[tuple[_Alias, State]]:
+    """Yield the attributes that have not left their group, with their states."""
+    for alias in group:
+        if (state := alias.state()) is not None and alias.key in state.aliases:
+            yield alias, state
+
+
 def _assign(group: set[_Alias]) -> None:
-    living = {alias: state for alias in group if (state := alias.state()) is not None}
+    living = dict(_remaining(group))
     group = set(living)
     for alias, state in living.items():
         state.aliases[alias.key] = group
@@ -76,21 +83,23 @@ def _value_for_calls(state: State, key: Attribute) -> Any:
 def group_of(state: State, key: Attribute) -> _Values:
     """Return the values of an attribute and its aliases; none if it has no alias."""
     found = {}
-    for reference, other, identity in state.aliases.get(key, ()):
-        if (holder := reference()) is None or other not in holder.aliases:
-            continue
+    for (_, other, identity), holder in _remaining(state.aliases.get(key, ())):
         if id(value := _value_for_calls(holder, other)) == identity:
             found[holder, other] = value
     return found if len(found) > 1 and (state, key) in found else {}
 
 
-def note_assignment(state: State, key: Attribute, value: tuple[Any, ...]) -> None:
+def note_assignment(state: State, instance: Stateful, key: Attribute, *value: Any) -> None:
     """Take an attribute out of its group if the program gives it another value, or none.
 
     Its former value may be freed now, and a later one may get the same id.
     """
-    if key in state.aliases and not is_it(value, _value_for_calls(state, key)):
-        state.aliases.pop(key, None)
+    if group := state.aliases.get(key):
+        new = id(value[0] if value else getattr(type(instance), key[1], None))
+        # The group may know either: a read may have assigned it, or a setter may have saved a copy.
+        former = *state.untraced.get(key, ()), *private.present(instance, key[1])
+        if new not in map(id, former) or _Alias(weakref.ref(state), key, new) not in group:
+            state.aliases.pop(key, None)
 
 
 def forget_aids(state: State, key: Attribute) -> None:
