@@ -403,4 +403,21 @@ def test_the_end_of_a_read_leaves_an_assigned_attribute_out(member):
     with _running(node := member(Tables, 4), "read", lambda o: o._rows.append(1)):
         node.root._shelves = []
     # It would have the id of a freed copy, which a later value gets only by chance.
-    assert ("", "_shelves") not in node.machine.state.aliases
+    assert not node.machine.state.aliases.get(("", "_shelves"))
+
+
+@pytest.mark.parametrize("name", ["_shelves", "_tables"])  # A later node finds only one of them.
+def test_a_later_node_leaves_out_an_attribute_with_its_first_value_back(member, name):
+    rows = []
+
+    class Root(Holder):
+        def __init__(self):
+            self._shelves, self._tables = [rows], [rows]
+
+    root = (node := member(Root, 4)).root
+    first = getattr(root, name)
+    setattr(root, name, [])
+    setattr(root, name, first)
+    member(Root, 4).root.look(lambda o: o._tables[0].append(1))
+    first[:] = [5]
+    assert node.call("seen", name) == "[5]"

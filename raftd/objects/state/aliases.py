@@ -4,6 +4,7 @@ What a read does to one of them may show in the others, so they are set aside to
 copies share the same parts, and so are aliases in turn.
 """
 
+import inspect
 import threading
 import weakref
 from collections.abc import Iterable, Iterator
@@ -61,7 +62,7 @@ def _still_holds(state: State, key: Attribute, parts: dict[int, Any]) -> bool:
 def _remaining(group: Iterable[_Alias]) -> Iterator[tuple[_Alias, State]]:
     """Yield the attributes that have not left their group, with their states."""
     for alias in group:
-        if (state := alias.state()) is not None and alias.key in state.aliases:
+        if (state := alias.state()) is not None and state.aliases.get(alias.key):
             yield alias, state
 
 
@@ -95,11 +96,11 @@ def note_assignment(state: State, instance: Stateful, key: Attribute, *value: An
     Its former value may be freed now, and a later one may get the same id.
     """
     if group := state.aliases.get(key):
-        new = id(value[0] if value else getattr(type(instance), key[1], None))
+        new = id(value[0] if value else inspect.getattr_static(type(instance), key[1], None))
         # The group may know either: a read may have assigned it, or a setter may have saved a copy.
         former = *state.untraced.get(key, ()), *private.present(instance, key[1])
         if new not in map(id, former) or _Alias(weakref.ref(state), key, new) not in group:
-            state.aliases.pop(key, None)
+            state.aliases[key] = set()  # Without an entry, a later node would group it again.
 
 
 def forget_aids(state: State, key: Attribute) -> None:

@@ -32,7 +32,7 @@ class Ties:
         """Note a change that is not set aside, since methods must get its lock or callback."""
         advice.give(advice.warn_of_trace, self._state, *key)
         self._has_visible = True
-        if key in self._state.aliases:  # Their saved copies lack it.
+        if self._state.aliases.get(key):  # Their saved copies lack it.
             aliases.forget_aids(self._state, key)
 
     def find(self, used: set[Attribute]) -> bool:

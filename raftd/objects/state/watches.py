@@ -301,7 +301,7 @@ class Watch:
 
     def _save_aliases(self, key: Attribute) -> None:
         state = self._state
-        if key in state.aliases and key not in self._groups:
+        if state.aliases.get(key) and key not in self._groups:
             running = (each._groups[key] for each in list(state.watches) if key in each._groups)
             group = next(running, None) or aliases.Group(state, key)
             self._groups |= {alias: group for holder, alias in group.saved if holder is state}
