@@ -11,7 +11,7 @@ from raftd.objects.calling.local import capture, place_of
 from raftd.objects.calling.methods import check_class, check_version
 from raftd.objects.format.calls import join
 from raftd.objects.format.features import applying
-from raftd.objects.format.namespaces import defined_in
+from raftd.objects.format.namespaces import defined_in, on_class
 from raftd.objects.state import access, watches
 from raftd.objects.state.absorb import check_names
 from raftd.objects.state.base import (
@@ -192,7 +192,7 @@ def _check_writable(instance: Stateful, name: str) -> AbstractContextManager[Non
     if not isinstance(place, Place):
         return nullcontext()
     state = place.state
-    if isinstance(getattr(type(instance), name, None), property):
+    if (found := on_class(type(instance), name)) and isinstance(found[0], property):
         return watches.Watch(state, setter=name)
     if is_public and state.reader == get_ident():
         problem = "cannot be changed by a read-only method"

@@ -14,7 +14,7 @@ from raftd.objects.format import log
 from raftd.objects.format.calls import ObjectCall, join
 from raftd.objects.format.codec import is_storable
 from raftd.objects.format.features import applying, converting
-from raftd.objects.format.namespaces import defined_in
+from raftd.objects.format.namespaces import defined_in, on_class
 from raftd.objects.format.tables import DELETED, DICT
 from raftd.objects.state.access import get_attribute
 from raftd.objects.state.base import (
@@ -136,7 +136,7 @@ def _get(instance: Stateful, kind: type[Stateful], name: str) -> Any:
         # Most are never replaced, and `await shop.stock.set.aio()` must not block for a request.
         if link.assigned.isdisjoint((name, _ANY_NAME)):
             return _own(instance, name)
-    elif is_state or not (is_private(name) or hasattr(kind, name)):
+    elif is_state or not (is_private(name) or on_class(kind, name)):
         return _value(
             state, kind, path, *link.read(ObjectCall(ATTRIBUTE, parent, (name,), {}), True)
         )
@@ -208,7 +208,7 @@ def _is_never_stored(instance: Stateful, kind: type[Stateful], name: str) -> boo
     own = attributes_of(instance)
     if name in own:
         return belongs_to_process(own[name])
-    if name in layout(kind).slots or not hasattr(kind, name):
+    if name in layout(kind).slots or not on_class(kind, name):
         return False
     value = inspect.getattr_static(kind, name)
     is_constant = name.rpartition("__")[2].isupper()

@@ -5,7 +5,9 @@ raise RuntimeError, and on one member only.
 """
 
 import inspect
-from typing import Any
+from typing import Any, Final
+
+_MISSING: Final = object()
 
 
 def defined_in(kind: type) -> dict[str, Any]:
@@ -16,6 +18,15 @@ def defined_in(kind: type) -> dict[str, Any]:
 def members_of(kind: type) -> dict[str, Any]:
     """Return those too that it inherits and does not hide."""
     return {name: each for base in kind.__mro__[::-1] for name, each in defined_in(base).items()}
+
+
+def on_class(kind: type, name: str) -> tuple[Any, ...]:
+    """Return an attribute of a class, or none; a descriptor itself if it needs an instance."""
+    try:
+        found = getattr(kind, name, _MISSING)
+    except Exception:
+        found = inspect.getattr_static(kind, name, _MISSING)
+    return () if found is _MISSING else (found,)
 
 
 def has_property(kind: type, name: str) -> bool:

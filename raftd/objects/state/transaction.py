@@ -14,6 +14,7 @@ from raftd.objects.format.codec import decode, hashable, is_tagged
 from raftd.objects.format.features import applying
 from raftd.objects.format.instances import PostponedTrials
 from raftd.objects.format.keys import key_of
+from raftd.objects.format.namespaces import on_class
 from raftd.objects.format.tables import DELETED, DICT, OBJECT, SET, STAMP, Draft, Table, is_below
 from raftd.objects.state import advice, caches, private, shapes
 from raftd.objects.state.base import (
@@ -148,7 +149,7 @@ class ObjectTransaction:
         count, deleted = len(values), self.state.deleted_names
         for name in [*dict_of(original), *deleted.get(path, ())]:
             is_unstored = is_private(name) and name != "_raftd" and name not in rows
-            if is_unstored and hasattr(kind, name) and name not in slots:
+            if is_unstored and on_class(kind, name) and name not in slots:
                 self.borrow(instance, name)
         if applying.features.tracks_private:
             if declared.has_own_getattr:
