@@ -84,6 +84,7 @@ class Snapshots:
         )
         self._releases: dict[int, Timer] = {}  # Of the files of interrupted repairs, by member.
         self._requests: dict[int, object] = {}  # Identifies each member's last one for a repair.
+        self._served: dict[int, object] = {}  # The last of them that has begun a transfer.
         self.fresh, self.send = self._maker.fresh, self._sender.send
         self.transfers = self._sender.transfers
         self._store.snapshot_provider = self._provide
@@ -202,15 +203,16 @@ class Snapshots:
             )
         message = Message(msg_type=MsgSnapshot, from_=node.id, to=to, snapshot=file.message())
         self._cancel_release(to)
+        self._served[to] = request
         self.files.for_repair[to], reason = file.id, "it was cancelled"
         try:
             reason = await self._sender.transfer(file, message, repair=True)
         except (OSError, RemoteError) as error:
             reason = str(error) or repr(error)
         finally:
-            self._cancel_release(to)
-            at = node.loop.time() + (SILENCE_SECONDS if reason else 0)
-            self._releases[to] = node.loop.call_at(at, partial(self._release, to))
+            if self._served[to] is request:  # Otherwise a later transfer needs the file.
+                at = node.loop.time() + (SILENCE_SECONDS if reason else 0)
+                self._releases[to] = node.loop.call_at(at, partial(self._release, to))
         if reason:
             raise AdminError(
                 Code.SNAPSHOT_BUSY,
