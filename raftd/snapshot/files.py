@@ -474,7 +474,7 @@ class SnapshotStore:
     def drop_obsolete_parts(self, applied: int) -> None:
         """Delete partial downloads of obsolete snapshots.
 
-        Once a node has applied a snapshot's index, no leader offers that snapshot again.
+        Once a node has applied a snapshot's index, it answers a leader's offer without the file.
         """
         for snapshot_id in list(self._parts):
             if index_of(snapshot_id) <= applied:

@@ -123,7 +123,9 @@ class Receiver:
             if not session.repairs:
                 await self._displace_repair()
             code, reason = Code.SNAPSHOT_BUSY, self._admit(session, manifest)
-            if not reason:
+            if not reason and self._has_passed(session):
+                self._node.receive_snapshot(session.peer_id, session.message)
+            elif not reason:
                 file = self._files.find(manifest.id)
                 if file is None:
                     file = await self._download(session, manifest)
@@ -207,6 +209,22 @@ class Receiver:
                 return "another snapshot is being received"
             previous.lost()
             previous.wire.hang_up()
+        if not self._has_passed(session) and (reason := self._check_size(manifest)):
+            return reason
+        self._node.cluster.sync.snapshot_accepted(self._node.id)
+        self._session = session
+        return ""
+
+    def _has_passed(self, session: "SnapshotSession") -> bool:
+        """Return whether the file is not needed, because this node has committed its entries.
+
+        The leader may have missed the acknowledgements. The core's reply to the message tells it.
+        """
+        index = session.message.snapshot.metadata.index
+        return not session.repairs and index <= self._node.raft.raft_log.committed
+
+    def _check_size(self, manifest: SnapshotManifest) -> str:
+        """Return why a snapshot is too large to install; empty if it is not."""
         if manifest.size > SNAPSHOT_BYTES_MAX:
             return self._note_failure(
                 f"it has {manifest.size} bytes; the limit is {SNAPSHOT_BYTES_MAX}",
@@ -221,8 +239,6 @@ class Receiver:
                 f"it takes {needed} bytes to install, and the disk has {free} free",
                 "free space on that disk, or lower --min-free-disk",
             )
-        self._node.cluster.sync.snapshot_accepted(self._node.id)
-        self._session = session
         return ""
 
     def _note_failure(self, reason: str, advice: str = "") -> str:
@@ -284,8 +300,7 @@ class Receiver:
         hit("snapshot.received")
         if (file.header.index, file.header.term) != (metadata.index, metadata.term):
             return "the file is of another index or term than the message says"
-        if self._node.raft.raft_log.committed >= metadata.index and not session.repairs:
-            # The node has caught up meanwhile. The core's reply tells the leader so.
+        if self._has_passed(session):  # During the download.
             self._node.receive_snapshot(session.peer_id, message)
             return ""
         kv = self._store.kv

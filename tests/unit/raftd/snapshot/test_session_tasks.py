@@ -67,6 +67,7 @@ def test_an_obsolete_part_is_deleted_without_another_entry(monkeypatch, is_openi
     node, replica, files = mock.Mock(), mock.Mock(), mock.Mock()
     node.raft.term, node.cluster.outvoted_at, node.config.min_free_disk = 3, outvoted_at, 0
     replica.applier.index = replica.store.kv.free_bytes.return_value = 10
+    node.raft.raft_log.committed = -1  # Before the index of the empty offer.
     files.find.return_value, files.bytes_present.return_value = None, 0
 
     async def take_turns():

@@ -25,7 +25,9 @@ def refusal(files, free):
     node.config.min_free_disk = 100
     replica.store.kv.free_bytes.return_value = free
     receiver = Receiver(node, replica, files, Mock(outvoted=dict), Mock(), Mock(), Mock(), Mock())
-    return receiver._admit(Mock(repairs=False), OFFERED)
+    session = Mock(repairs=False)
+    node.raft.raft_log.committed, session.message.snapshot.metadata.index = 8, 9
+    return receiver._admit(session, OFFERED)
 
 
 def test_a_new_snapshot_needs_twice_its_size(tmp_path):
@@ -53,6 +55,27 @@ def session_offering(file):
     return Mock(
         peer_id=2, message=Message(), installing=True, next=frames, send_keepalives=AsyncMock()
     )
+
+
+@pytest.mark.parametrize("free", [0, 2**30])
+@pytest.mark.parametrize("repairs", [False, True])
+@pytest.mark.parametrize("ahead", [-1, 0, 1])
+def test_a_snapshot_of_committed_entries_takes_no_space_or_download(tmp_path, ahead, repairs, free):
+    """A leader offers one if acknowledgements were lost. Its partial file would not be kept."""
+    file = snapshots.made(SnapshotStore(tmp_path / "leader"), *snapshots.node())
+    session, node, replica = session_offering(file), Mock(), Mock()
+    session.next.return_value.offer.repair = repairs
+    node.config.min_free_disk, node.raft.raft_log.committed = 0, file.header.index + ahead
+    replica.store.kv.free_bytes.return_value = free
+    parts = SnapshotStore(tmp_path / "follower"), Mock(outvoted=dict), Mock(awaits=2)
+    receiver = Receiver(node, replica, *parts, Mock(), Mock(), Mock())
+    receiver._download = AsyncMock(side_effect=OSError)
+    asyncio.run(receiver._run(session))
+    is_needed = repairs or ahead < 0
+    assert receiver._download.called == bool(is_needed and free)
+    assert bool(session.send_result.call_args.args) == is_needed
+    assert node.receive_snapshot.called != is_needed
+    assert not receiver.busy
 
 
 @pytest.mark.parametrize("failed", [False, True])
