@@ -162,7 +162,6 @@ class JoinSession(Session):
     def __init__(self, peers: FrameReceiver, peer_id: int, sightings: Sightings) -> None:
         self._peers = peers
         self._sightings = sightings
-        self._opened_at = peers.loop.time()
         self._announce = Announce(id=peer_id)
 
     def frame(self, frame: PeerFrame) -> bool:
@@ -178,4 +177,4 @@ class JoinSession(Session):
 
     def lost(self) -> None:
         """Handle the end of the connection."""
-        self._sightings.hung_up(self, self._opened_at)
+        self._sightings.hung_up(self)

@@ -42,17 +42,9 @@ class Sightings:
         """Record an announcement that came from the node itself."""
         self._announcing[connection] = _Announcement(now, announce.id, announce.addr)
 
-    def hung_up(self, connection: object, opened_at: float) -> None:
-        """Forget what a node has announced on a closed connection, or before it opened that one.
-
-        A proxy may keep an earlier connection open after the node has given it up.
-        """
-        if (ended := self._announcing.pop(connection, None)) is not None:
-            self._announcing = {
-                other: one
-                for other, one in self._announcing.items()
-                if one.node_id != ended.node_id or one.at >= opened_at
-            }
+    def hung_up(self, connection: object) -> None:
+        """Forget the announcement of a closed connection. Its node may still use another one."""
+        self._announcing.pop(connection, None)
 
     def own(self, now: float) -> Iterator[Sighting]:
         """Yield the announcements and the refusals that may still explain an absence."""
