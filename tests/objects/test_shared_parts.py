@@ -421,3 +421,19 @@ def test_a_later_node_leaves_out_an_attribute_with_its_first_value_back(member, 
     member(Root, 4).root.look(lambda o: o._tables[0].append(1))
     first[:] = [5]
     assert node.call("seen", name) == "[5]"
+
+
+def test_a_later_node_leaves_out_an_assigned_attribute_that_was_set_aside_alone(member):
+    rows = []
+
+    class Root(Holder):
+        def __init__(self):
+            self._shelves = [rows]
+
+    root = (node := member(Root, 4)).root
+    member(Root, 4).root.look(lambda o: o._shelves[0].append(1))
+    first, root._shelves = root._shelves, []
+    root._shelves = first
+    member(Root, 4).root.look(lambda o: o._shelves[0].append(2))
+    first[:] = [5]
+    assert node.call("seen", "_shelves") == "[5]"

@@ -106,7 +106,7 @@ def note_assignment(state: State, instance: Stateful, key: Attribute, *value: An
 def forget_aids(state: State, key: Attribute) -> None:
     """Drop the copies of an attribute that the program may be about to change, and its aliases'."""
     state.read_aids.pop(key, None)
-    for holder, alias in group_of(state, key) if key in state.aliases else ():
+    for holder, alias in group_of(state, key) if state.aliases.get(key) else ():
         holder.read_aids.pop(alias, None)
 
 
@@ -222,7 +222,7 @@ class Group:
                     holder.from_groups.add(alias)
                 holder.read_aids.pop(alias, None)
                 if len(copies) == 1:
-                    holder.aliases.pop(alias, None)
+                    holder.aliases[alias] = set()
             self.originals |= copies
             if len(copies) > 1:
                 _assign({_Alias(weakref.ref(at[0]), at[1], id(copies[at])) for at in copies})
