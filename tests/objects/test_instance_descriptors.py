@@ -1,8 +1,12 @@
 """A descriptor of a replicated class may fail when it is fetched from the class."""
 
+from contextlib import nullcontext
+
 import pytest
 
 import raftd
+from tests.objects.changes import kinds
+from tests.objects.changes.cluster import Cluster, Program
 from tests.objects.test_former_values import Holder
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -39,3 +43,54 @@ def test_the_program_deletes_one_with_a_shared_part(member):
     root = member(Root, 4).root
     del root._outer
     assert "_outer" not in vars(root)
+
+
+@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize("base", [object, dict])
+def test_a_read_caches_a_value_that_has_one(member, base, version):
+    value = type("Sized", (base,), {"size": Field("size")})()
+    value.size = 3
+    node = member(Holder, version)
+    node.root.look(lambda o: o._inner.append(value))
+    assert node.call("seen", "_inner") == "[]"
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_a_read_changes_a_container_that_has_one(member, version):
+    class Rows(list):
+        size = Field("size")
+
+    class Root(Holder):
+        def __init__(self):
+            self._rows = Rows()
+            self._rows.size = 3
+
+    node = member(Root, version)
+    node.root.look(lambda o: o._rows.append(1))
+    with pytest.raises(TypeError) if version == 3 else nullcontext():  # As on members of 0.3.0.
+        assert node.call("seen", "_rows") == "[]"
+
+
+_LATE = """
+from tests.objects.test_instance_descriptors import Field
+
+@raftd.storable
+@dataclasses.dataclass
+class Job:
+    size: int = {}
+
+Job.size = Field("size")
+
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def reset(self):
+        self.job = Job()
+"""
+
+
+def test_a_field_gets_one_after_its_declaration_and_has_a_new_default():
+    old, new = (kinds.HEAD + _LATE.format(default) for default in (3, 5))
+    cluster = Cluster(old)
+    cluster.nodes[2].start(Program(new), cluster.nodes[2].checkpoint())
+    cluster.call(cluster.nodes[0], "reset")
+    assert [node.root.job.size for node in cluster.nodes] == [3, 3, 3]

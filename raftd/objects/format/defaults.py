@@ -17,7 +17,7 @@ from raftd.objects.format import classes, pydantic_fields
 from raftd.objects.format.codec import own_schema, parse_text
 from raftd.objects.format.features import applying
 from raftd.objects.format.instances import new_value
-from raftd.objects.format.namespaces import has_property
+from raftd.objects.format.namespaces import has_property, on_class
 from raftd.objects.format.placeholders import hand_over
 from raftd.objects.format.schemas import DATACLASS, Part, Schema
 
@@ -103,7 +103,7 @@ def _cover_class_defaults(form: classes.Record) -> None:
     for stored, default in form.defaults.items():
         name = form.own_name(stored)
         field = form.kind.__dataclass_fields__[name]
-        is_slot = inspect.ismemberdescriptor(getattr(form.kind, name, None))
+        is_slot = any(map(inspect.ismemberdescriptor, on_class(form.kind, name)))
         if form.takes(name) or field.default is not default or is_slot:
             continue
         # A new dict, since another thread may be encoding an instance.

@@ -7,7 +7,6 @@ none, as below cluster version 4, is written as this member has it.
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from decimal import DecimalException, localcontext
-from functools import cached_property
 from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
 
@@ -19,6 +18,7 @@ from raftd.objects.format.features import (
     run_factory,
     using_schemas,
 )
+from raftd.objects.format.namespaces import has_cached_property
 from raftd.objects.format.notes import EXACT, NAMES, VERSION
 from raftd.objects.format.placeholders import Unknown, meaning
 from raftd.objects.format.schemas import FLAG, RECORDS, Schema, for_new_instances, has_class
@@ -190,7 +190,8 @@ def parts_of(value: Any, retries: int = _LISTING_RETRIES) -> list[Any] | None:
         return parts_of(value, retries - 1)
     if type(state) is dict:  # To fill a cache is not a change.
         state = state.copy()  # Another thread may be filling one.
-        cached = {k for k in state if isinstance(getattr(type(value), str(k), 0), cached_property)}
+        may_raise = not applying.features.ignores_caches  # The call fails on members of 0.3.0.
+        cached = {k for k in state if has_cached_property(type(value), k, may_raise=may_raise)}
         state = {key: item for key, item in state.items() if key not in cached} or None
     return [factory, arguments, state, items, list(zip(flat[::2], flat[1::2], strict=False))]
 

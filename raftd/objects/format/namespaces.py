@@ -5,6 +5,7 @@ raise RuntimeError, and on one member only.
 """
 
 import inspect
+from functools import cached_property
 from typing import Any, Final
 
 _MISSING: Final = object()
@@ -21,12 +22,21 @@ def members_of(kind: type) -> dict[str, Any]:
 
 
 def on_class(kind: type, name: str) -> tuple[Any, ...]:
-    """Return an attribute of a class, or none; a descriptor itself if it needs an instance."""
+    """Return an attribute of a class, or none.
+
+    A descriptor that raises an error other than AttributeError there is returned itself.
+    """
     try:
         found = getattr(kind, name, _MISSING)
     except Exception:
         found = inspect.getattr_static(kind, name, _MISSING)
     return () if found is _MISSING else (found,)
+
+
+def has_cached_property(kind: type, name: object, *, may_raise: bool = False) -> bool:
+    """Return whether a key in ``vars`` of an instance is that of a cached property."""
+    found = (getattr(kind, str(name), None),) if may_raise else on_class(kind, str(name))
+    return bool(found) and isinstance(found[0], cached_property)
 
 
 def has_property(kind: type, name: str) -> bool:

@@ -6,9 +6,11 @@ drop, move or count the item, or call a listener, although the read has added no
 
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from itertools import chain
 from typing import Any, Final
+
+from raftd.objects.format.namespaces import has_cached_property
 
 _BASES: Final = (OrderedDict, defaultdict, dict, list, set, deque)
 _HOOKS: Final = ("__new__", "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__")
@@ -42,7 +44,7 @@ def fill(result: Any, value: Any, copy: Callable[[Any], Any]) -> None:
         object.__setattr__(result, "__dict__", result)
     else:
         for name, part in dict(attributes or {}).items():
-            if not isinstance(getattr(kind, str(name), None), cached_property):
+            if not has_cached_property(kind, name):
                 vars(result)[name] = copy(part)
     for name, part in slots.items():
         object.__setattr__(result, name, copy(part))
