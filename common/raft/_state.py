@@ -185,6 +185,7 @@ class State(Generic[StorageT]):
         # Time, in ticks.
         self.ticks = 0
         """Ticks since the start."""
+        self._counted_ticks = 0  # The value of `ticks` when a timer last advanced.
         self.election_elapsed = 0
         """Ticks since a leader's message or a granted vote; on a leader, since its quorum check."""
         self.heartbeat_elapsed = 0

@@ -557,3 +557,20 @@ def test_time_passes_if_the_election_timer_is_replaced(monkeypatch: pytest.Monke
     monkeypatch.setattr(raft, "tick_election", lambda: False)
     raft.tick()
     assert raft.ticks == 1
+
+
+def test_a_replaced_timer_sees_the_present_tick(monkeypatch: pytest.MonkeyPatch) -> None:
+    raft = a_member(**LEASE).raft
+    monkeypatch.setattr(raft, "tick_election", lambda: raft.ticks == 1)
+    assert raft.tick()
+
+
+@pytest.mark.parametrize("timer", ["tick_election", "tick_heartbeat", "tick_without_campaign"])
+def test_a_tick_that_the_program_has_counted_is_not_counted_again(timer: str) -> None:
+    raft = (a_leader if timer == "tick_heartbeat" else a_member)(**LEASE).raft
+    before = raft.ticks
+    raft.ticks += 1
+    getattr(raft, timer)()
+    assert raft.ticks == before + 1
+    getattr(raft, timer)()
+    assert raft.ticks == before + 2
