@@ -254,7 +254,7 @@ def make_plan(
         )
     best = _choose(reports, newest, chosen, force=force)
     risks = list(_risks(best, reports, newest, lost))
-    if is_stuck and not risks:
+    if holders and not risks:
         risks.append(
             f"acknowledged entries after entry {best.last_index}, because the voters have lost"
             f" committed entries that node {_ids(holders)} still has"
@@ -389,7 +389,9 @@ def _risks(
             f"acknowledged entries after entry {best.last_index}, because node {_ids(incomplete)}"
             f" has lost the end of its log in a power cut{copy if lost else ''}"
         )
-    elif lost and (changes := [i for i in best.conf_unapplied if i > newest.applied]):
+    elif changes := [i for i in best.conf_unapplied if i > newest.applied]:
+        if not lost:  # A report does not name the voters of an unapplied change.
+            writes = f"writes after entry {best.last_index} on absent nodes or in incomplete logs"
         yield f"{writes}, if the membership change in entry {changes[0]} gave them a majority"
 
 

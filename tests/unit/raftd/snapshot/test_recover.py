@@ -116,6 +116,14 @@ def test_entries_that_all_voters_have_lost_are_recovered(voters, learners, incom
         plan(*torn, replace(former, commit=100))
     with pytest.raises(RecoveryRefused, match=r"only node 3 has .* --force"):
         plan(*torn, replace(former, conf_unapplied=[105]))
+    assert plan(*torn, replace(former, conf_unapplied=[105]), force=True).may_lose
+
+
+def test_an_unapplied_change_may_have_let_other_nodes_commit_alone() -> None:
+    joint = {"voters": [4], "voters_outgoing": [1, 2, 3], "conf_unapplied": [100]}
+    assert plan(*(report(k, incomplete=k == 4, **joint) for k in (1, 2, 3, 4)), force=True).may_lose
+    # No report names the new voters of this Begin and Finalize.
+    assert plan(*(report(k, conf_unapplied=[99, 100]) for k in (1, 2, 3)), force=True).may_lose
 
 
 def test_the_survivor_with_the_newest_log_is_chosen() -> None:
