@@ -384,6 +384,7 @@ class ClusterView:
         """Return this node's view of leader and majority, for the health check."""
         missing, reports = self.missing(), self.reports
         pending = {change.kind.name for change in self._raft.membership_log}
+        incomplete = self.incomplete.intersection(self._raft.prs.ids()) - missing.keys()
         # A member that has missed the addition of its leader cannot list it as missing.
         names_lost_leader = self.last_leader in missing or self.status is MemberStatus.WAITING
         facts = Facts(
@@ -412,10 +413,10 @@ class ClusterView:
             remedies=self._remedies(missing),
             lost_voters=self.lost_voters,
             longer_logs=self.longer_logs,
-            only_copies=() if self.leader else self.sync.only_copies(),
+            only_copies=() if self.leader else self.sync.only_copies(incomplete),
             unmet=tuple(sorted(self.unmet)),
             has_data=self.has_data,
-            incomplete=sorted(self.incomplete.intersection(self._raft.prs.ids()) - missing.keys()),
+            incomplete=sorted(incomplete),
         )
         halves = self.sync.later_voters()
         return replace(facts, later=self._with_voters(facts, *halves)) if halves else facts

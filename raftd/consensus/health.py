@@ -471,7 +471,7 @@ def why_no_leader(facts: Facts) -> Problem:
         )
     if (lag := _catching_up(facts)) is not None:
         return lag
-    if facts.only_copies and facts.incomplete:
+    if facts.only_copies:
         return election_waits([*facts.incomplete], [*facts.only_copies], _RECOVER_ALL)
     majorities = _majorities(facts)
     without_quorum = [(voters, up) for voters, up in majorities if len(up) < majority(len(voters))]

@@ -332,6 +332,23 @@ class LostEntries:
         linked = {self._context.id, *filter(self._cluster.reachable, prs.voter_ids())}
         return self._holds_removal() and prs.has_quorum(linked)
 
+    def _commit_removal(self) -> None:
+        """As a remaining voter, commit a Finalize that former voters have applied.
+
+        They do not campaign, and their votes name no commit. They also refuse the connections of a
+        removed voter, whose longer log could then block the election for good.
+        """
+        raft, sync = self._raft, self._cluster.sync
+        term, index = sync.own_finalize()
+        if index <= raft.raft_log.committed or not (former := sync.former_voters(index)):
+            return
+        if self._enough is not None and raft.prs.has_quorum(raft.prs.voter_ids() - former.keys()):
+            return  # The others may have committed the lost entries, and can elect their holder.
+        latest = _Place(*max(former.values()))
+        if raft.raft_log.match_term(latest.number, latest.term):
+            raft.maybe_commit_by_vote(Message(commit=index, commit_term=term))
+            self._context.schedule()
+
     def _kind_after(self, index: int) -> str:
         """Return the kind of the next unapplied membership entry; "" if there is none."""
         return next((one.kind.name for one in self._raft.membership_log if one.index > index), "")
@@ -359,6 +376,7 @@ class LostEntries:
         if peer_id in self._raft.prs.progress:
             self._last_entries[peer_id] = _Place(report.term, report.index)
             self._cluster.sync.heard_log(peer_id, report)
+            self._commit_removal()
         if self._has_space_for(peer_id):
             self._ends[peer_id] = self._reported_end(peer_id, report)
             self._voters_of[peer_id] = set(report.voters[: 2 * MEMBERS_MAX])

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from raft import ProgressState, StateRole
+from raft import ProgressState, StateRole, majority
 from raftd.consensus.causes import Problem, write_refusal
 from raftd.consensus.context import NodeContext
 from raftwire.limits import MEMBERS_MAX
@@ -254,15 +254,32 @@ class Sync:
         ends = [logs[k].end for k in holders & old & logs.keys() if _lacks_finalize(logs[k])]
         return {k for k in holders if not ends or (k in logs and logs[k].end > max(ends))}
 
-    def only_copies(self) -> list[int]:
-        """Return the nodes that cannot lead, but have committed entries that all voters lack."""
+    def only_copies(self, incomplete: set[int]) -> list[int]:
+        """Return the nodes that cannot lead, but have committed entries that all voters lack.
+
+        A majority of complete logs has every such entry, although its reports may be older.
+        """
         logs = self._all_logs()
         return sorted(
             member
             for member, log in logs.items()
             if log.candidates
+            and len(log.candidates - incomplete) < majority(len(log.candidates))
             and all(k in logs and logs[k].end < log.required for k in log.candidates)
         )
+
+    def former_voters(self, finalize_index: int) -> dict[int, tuple[int, int]]:
+        """Return the voters that have applied a change which takes their vote, but not this node's.
+
+        Each comes with the term and index of its last committed entry, ``finalize_index`` or later.
+        """
+        return {
+            member: log.required
+            for member, log in self._logs.items()
+            if member in self._raft.prs.voter_ids() - log.candidates
+            and self._raft.id in log.candidates
+            and log.required[1] >= finalize_index
+        }
 
     def _all_logs(self) -> dict[int, _Log]:
         raft, log = self._raft, self._raft.raft_log

@@ -2,6 +2,7 @@
 
 import pytest
 
+from raft.eraftpb import MsgAppend
 from raftd.consensus.health import why_no_leader
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
@@ -149,3 +150,79 @@ def test_health_names_the_former_voter_with_the_only_copy(cluster, learners, dow
         problem = why_no_leader(nodes[node_id].engine.cluster.facts())
         assert "the only copy may be on node 2" in problem.text
         assert "including removed nodes" in problem.advice
+
+
+def finalize_and_write(run, voters, informed):
+    """Node 1 commits a Finalize, but tells only ``informed``. Only node 2 gets the next write."""
+    nodes = run.world.nodes
+    old = nodes[1].raft.prs.voter_ids()
+    addrs = {k: f"host{k}" for k in voters if k not in old}
+    done(run, 1, kind=Change.BEGIN, voters=voters, addrs=addrs)
+    run.wait(3000.0)
+    leader, commit = nodes[1].engine, nodes[1].raft.maybe_commit
+    raft, others = leader.raft, {*old, *voters} - {1}
+    raft.maybe_commit = lambda: (
+        raft.is_in_membership_change() and not raft.membership_log and commit()
+    )
+    ask(run.world, 1, 5.0, member_change=Change(kind=Change.FINALIZE, unsafe=True))
+    run.wait(200.0)
+    for node_id in others - {2}:
+        withhold_entries(nodes[node_id].raft)
+    for node_id in others - informed:
+        withhold_commits(nodes[node_id].raft)
+    nodes[1].note_end()
+    leader.call(lambda: leader.raw.propose(b"", b""))
+    run.wait(50.0)
+    leader.call(commit)
+    assert run.wait(10_000.0, lambda: nodes[2].engine.cluster.turned_away)
+    assert all(k in nodes[k].raft.prs.removed for k in informed)
+    return [nodes[k].raft for k in others]
+
+
+def withhold_entries(raft):
+    step, last = raft.step, raft.raft_log.last_index()
+
+    def without_entries(message):
+        if message.msg_type == MsgAppend:
+            del message.entries[:]
+            message.index = min(message.index, last)
+        step(message)
+
+    raft.step = without_entries
+
+
+@pytest.mark.parametrize("down", [[1], [1, 2]])
+def test_the_voters_learn_of_the_commit_from_a_removed_node(cluster, down):
+    run = cluster()
+    for raft in finalize_and_write(run, [1, 4, 5], informed={3}):
+        del raft.step
+    for node_id in down:
+        run.kill(node_id)
+    assert run.serves(10_000.0)
+
+
+@pytest.mark.parametrize("informed", [{3}, {3, 4}])
+def test_an_incomplete_voter_waits_only_for_a_removed_one_that_can_be_elected(cluster, informed):
+    run = cluster(max(informed))
+    for raft in finalize_and_write(run, [1], informed):
+        del raft.step
+    first = run.world.nodes[1]
+    committed = first.raft.raft_log.commit_info()
+    lose_sector(run, 1)
+    run.mend_all()
+    assert run.serves(20_000.0)
+    assert first.raft.raft_log.match_term(*committed)
+
+
+def test_old_reports_of_complete_logs_do_not_show_a_loss(cluster):
+    run = cluster(4)
+    done(run, 1, kind=Change.CHANGE, voters=[1, 2, 3], learners=[4])
+    run.wait(2000.0)
+    learner = run.world.nodes[4]
+    view = learner.engine.cluster
+    view.sync.heard_log = lambda *_: None
+    assert run.serves(5000.0)
+    run.wait(500.0)
+    view.incomplete.add(3)
+    learner.raft.leader_id = 0
+    assert "only copy" not in why_no_leader(view.facts()).text
