@@ -87,8 +87,8 @@ class LogHold:
         if delivered is not None and progress.matched >= near:
             del self._sender.delivered[to]
             delivered = None
-        file = self._sender.in_flight(to)
-        if file is not None and file.header.index > progress.matched:
+        file = self._sender.unfinished(to, progress.matched + 1)
+        if file is not None:
             return file.header.index
         if delivered is not None:
             return max(progress.matched, delivered)

@@ -240,7 +240,7 @@ class Sender:
             self._files.prune()
 
     def unfinished(self, to: int, at_least: int) -> SnapshotFile | None:
-        """Return the file of an interrupted transfer, unless it ends before ``at_least``."""
+        """Return the file of an unfinished transfer; release one that ends before ``at_least``."""
         file = self._files.find(self._unfinished.get(to, ""))
         if file is None or file.header.index < at_least:
             self._unpin(to)
@@ -264,10 +264,6 @@ class Sender:
     def busy(self) -> bool:
         """Whether a transfer is running, or anything is being kept for a member."""
         return bool(self._tasks or self._unfinished or self.delivered)
-
-    def in_flight(self, to: int) -> SnapshotFile | None:
-        """Return the file of a running or interrupted transfer to a member."""
-        return self._files.find(self._unfinished.get(to, ""))
 
     def close(self) -> None:
         """Cancel all transfers."""

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import cast
+from unittest.mock import Mock
 
 from raft import Config, MemStorage, RawNode, StateRole
 from raft.core import Raft
@@ -22,8 +24,9 @@ class Sent:
         self.forgotten: list[int] = []
         self.forgot_all = 0
 
-    def in_flight(self, to: int) -> SnapshotFile | None:
-        return self.files.get(to)
+    def unfinished(self, to: int, at_least: int) -> SnapshotFile | None:
+        file = self.files.get(to)
+        return file if file and file.header.index >= at_least else None
 
     def forget(self, to: int) -> None:
         self.forgotten.append(to)
@@ -59,6 +62,20 @@ class Scene:
 
     def needed(self) -> int:
         return self.hold.needed_from(101, 190)
+
+
+def test_the_file_of_an_interrupted_transfer_is_released_once_the_member_has_its_entries() -> None:
+    async def run() -> None:
+        scene, files = Scene(), Mock()
+        files.find = {"offered": Mock(header=Mock(index=120))}.get
+        scene.hold._sender = sender = Sender(Mock(), files, Mock(), Mock(), Mock())
+        sender._unfinished[2] = "offered"
+        scene.at(2, 119)
+        assert (scene.needed(), list(files.pinned)) == (121, ["offered"])
+        scene.at(2, 120)
+        assert (scene.needed(), list(files.pinned)) == (0, [])
+
+    asyncio.run(run())
 
 
 def test_no_entries_are_kept_for_members_that_need_no_snapshot() -> None:
