@@ -86,12 +86,12 @@ class Receiver:
         return session.installing or is_current
 
     def end_obsolete(self) -> None:
-        """End a former leader's download once this node has caught up by the log.
+        """End a leader's download once this node has caught up by the log.
 
-        No offer will replace it, and a proxy may keep the connection of a dead sender open.
+        No offer will replace it, and a proxy may keep a connection open that its sender has lost.
         """
         session = self._session
-        if session is None or session.repairs or self.is_occupied():
+        if session is None or session.repairs or session.installing:
             return
         if session.message.snapshot.metadata.index <= self._applier.index:
             session.lost()
@@ -120,12 +120,13 @@ class Receiver:
         try:
             manifest = _parse_offer(session, (await session.next("offer")).offer)
             session.wire.may_idle = True
-            if not session.repairs:
+            if not session.repairs and not self._has_entries(session):
                 await self._displace_repair()
-            code, reason = Code.SNAPSHOT_BUSY, self._admit(session, manifest)
-            if not reason and self._has_passed(session):
+            code, reason = Code.SNAPSHOT_BUSY, ""
+            if self._has_entries(session):
+                self._node.cluster.sync.snapshot_accepted(self._node.id)
                 self._node.receive_snapshot(session.peer_id, session.message)
-            elif not reason:
+            elif not (reason := self._admit(session, manifest)):
                 file = self._files.find(manifest.id)
                 if file is None:
                     file = await self._download(session, manifest)
@@ -152,18 +153,14 @@ class Receiver:
             if self._session is session:
                 self._session = None
                 self.drop_obsolete_parts()
-        if not reason:
-            session.send_result()
-            await self._free_inactive_epoch()
-            return
-        session.send_result(code, reason)
+        session.send_result(code if reason else None, reason)
+        session.discard_frames()
         if session.installing:
-            self._node.log.warning("snapshot not installed", reason=reason)
-            await self._free_inactive_epoch(staged=True)
-        else:
-            session.discard_frames()
+            if reason:
+                self._node.log.warning("snapshot not installed", reason=reason)
+            await self._free_inactive_epoch(staged=bool(reason))
 
-    async def _free_inactive_epoch(self, *, staged: bool = False) -> None:
+    async def _free_inactive_epoch(self, *, staged: bool) -> None:
         """Free the space of the state that was replaced, or of a ``staged`` one that was refused.
 
         Otherwise the next snapshot could be refused for lack of that space.
@@ -209,19 +206,21 @@ class Receiver:
                 return "another snapshot is being received"
             previous.lost()
             previous.wire.hang_up()
-        if not self._has_passed(session) and (reason := self._check_size(manifest)):
+        if reason := self._check_size(manifest):
             return reason
         self._node.cluster.sync.snapshot_accepted(self._node.id)
         self._session = session
         return ""
 
-    def _has_passed(self, session: "SnapshotSession") -> bool:
-        """Return whether the file is not needed, because this node has committed its entries.
+    def _has_entries(self, session: "SnapshotSession") -> bool:
+        """Return whether the core would ignore the file, because this node has its entries.
 
         The leader may have missed the acknowledgements. The core's reply to the message tells it.
         """
-        index = session.message.snapshot.metadata.index
-        return not session.repairs and index <= self._node.raft.raft_log.committed
+        last, log = session.message.snapshot.metadata, self._node.raft.raft_log
+        return not session.repairs and (
+            last.index <= log.committed or log.match_term(last.index, last.term)
+        )
 
     def _check_size(self, manifest: SnapshotManifest) -> str:
         """Return why a snapshot is too large to install; empty if it is not."""
@@ -300,7 +299,7 @@ class Receiver:
         hit("snapshot.received")
         if (file.header.index, file.header.term) != (metadata.index, metadata.term):
             return "the file is of another index or term than the message says"
-        if self._has_passed(session):  # During the download.
+        if self._has_entries(session):  # They have arrived during the download.
             self._node.receive_snapshot(session.peer_id, message)
             return ""
         kv = self._store.kv
@@ -419,7 +418,7 @@ class SnapshotSession(Session):
             if self.installing:
                 self.send_offset(self._offset)
 
-    def send_result(self, code: Code | None = None, error: str = "") -> None:
+    def send_result(self, code: Code | None, error: str) -> None:
         """Send the final result: success, or an error code with its reason."""
         done = SnapshotDone(ok=code is None, code=code or "", error=error)
         self.wire.send(PeerFrame(done=done))

@@ -36,7 +36,7 @@ def test_a_connection_may_be_idle_only_during_its_transfer(monkeypatch):
 
     async def run():
         receiver = Receiver(*(mock.Mock() for _ in range(8)))
-        receiver._admit = refuse
+        receiver._admit, receiver._has_entries = refuse, lambda _: False
         session = SnapshotSession(receiver, 2, wire)
         await asyncio.sleep(0)
         seen.append(wire.may_idle)
@@ -47,10 +47,11 @@ def test_a_connection_may_be_idle_only_during_its_transfer(monkeypatch):
     assert [*seen, wire.may_idle] == [False, True, False]
 
 
-@pytest.mark.parametrize("needed", ["", "repairs", "installing", "same term", "lagging"])
-def test_a_download_ends_when_the_log_has_made_it_obsolete(needed):
+@pytest.mark.parametrize("needed", ["", "repairs", "installing", "lagging"])
+@pytest.mark.parametrize("term", [2, 3])
+def test_a_download_ends_when_the_log_has_made_it_obsolete(needed, term):
     node, replica = mock.Mock(), mock.Mock()
-    node.raft.term = 2 if needed == "same term" else 3
+    node.raft.term = term
     replica.applier.index = 9 if needed == "lagging" else 10
     session = mock.Mock(repairs=needed == "repairs", installing=needed == "installing")
     session.message.term, session.message.snapshot.metadata.index = 2, 10
@@ -68,6 +69,7 @@ def test_an_obsolete_part_is_deleted_without_another_entry(monkeypatch, is_openi
     node.raft.term, node.cluster.outvoted_at, node.config.min_free_disk = 3, outvoted_at, 0
     replica.applier.index = replica.store.kv.free_bytes.return_value = 10
     node.raft.raft_log.committed = -1  # Before the index of the empty offer.
+    node.raft.raft_log.match_term.return_value = False
     files.find.return_value, files.bytes_present.return_value = None, 0
 
     async def take_turns():

@@ -5,7 +5,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from raft.eraftpb import Message, MsgSnapshot
+from raft import Config, MemStorage, RawNode
+from raft.eraftpb import Entry, Message, MsgSnapshot, Snapshot
 from raftd.consensus.flush import Threads
 from raftd.consensus.persist import Replica
 from raftd.snapshot.files import SnapshotManifest, SnapshotStore
@@ -25,9 +26,7 @@ def refusal(files, free):
     node.config.min_free_disk = 100
     replica.store.kv.free_bytes.return_value = free
     receiver = Receiver(node, replica, files, Mock(outvoted=dict), Mock(), Mock(), Mock(), Mock())
-    session = Mock(repairs=False)
-    node.raft.raft_log.committed, session.message.snapshot.metadata.index = 8, 9
-    return receiver._admit(session, OFFERED)
+    return receiver._admit(Mock(repairs=False), OFFERED)
 
 
 def test_a_new_snapshot_needs_twice_its_size(tmp_path):
@@ -57,25 +56,42 @@ def session_offering(file):
     )
 
 
-@pytest.mark.parametrize("free", [0, 2**30])
+def log_near(header, state):
+    """Return a log in which the last entry of a snapshot has the given state."""
+    log = RawNode(Config(id=1), MemStorage.new_with_conf_state(([1, 2, 3], []))).raft.raft_log
+    term = header.term + (state == "conflicting")
+    last = header.index + (-1 if state == "missing" else 1)
+    log.append([Entry(index=index, term=term) for index in range(2, last + 1)])
+    log.commit_to(header.index - (state != "committed"))
+    if state == "compacted":
+        log.restore(Snapshot(metadata={"index": last, "term": term}))
+    return log
+
+
+@pytest.mark.parametrize("obstacle", ["", "no space", "a repair"])
 @pytest.mark.parametrize("repairs", [False, True])
-@pytest.mark.parametrize("ahead", [-1, 0, 1])
-def test_a_snapshot_of_committed_entries_takes_no_space_or_download(tmp_path, ahead, repairs, free):
-    """A leader offers one if acknowledgements were lost. Its partial file would not be kept."""
+@pytest.mark.parametrize("state", ["missing", "conflicting", "stored", "committed", "compacted"])
+def test_an_offer_of_known_entries_is_answered_at_once(tmp_path, state, repairs, obstacle):
+    """A leader makes one if acknowledgements were lost."""
     file = snapshots.made(SnapshotStore(tmp_path / "leader"), *snapshots.node())
-    session, node, replica = session_offering(file), Mock(), Mock()
-    session.next.return_value.offer.repair = repairs
-    node.config.min_free_disk, node.raft.raft_log.committed = 0, file.header.index + ahead
-    replica.store.kv.free_bytes.return_value = free
+    session, node, replica = session_offering(file), Mock(until=AsyncMock()), Mock()
+    session.next.return_value.offer.repair, session.installing = repairs, False
+    node.config.min_free_disk = node.loop.time.return_value = 0
+    node.raft.raft_log = log_near(file.header, state)
+    replica.store.kv.free_bytes.return_value = 0 if obstacle == "no space" else 2**30
     parts = SnapshotStore(tmp_path / "follower"), Mock(outvoted=dict), Mock(awaits=2)
     receiver = Receiver(node, replica, *parts, Mock(), Mock(), Mock())
     receiver._download = AsyncMock(side_effect=OSError)
+    repair = Mock(repairs=True, installing=True, displaced=False)
+    receiver._session = previous = repair if obstacle == "a repair" else None
     asyncio.run(receiver._run(session))
-    is_needed = repairs or ahead < 0
-    assert receiver._download.called == bool(is_needed and free)
-    assert bool(session.send_result.call_args.args) == is_needed
+    is_needed = repairs or state in ("missing", "conflicting")
+    assert receiver._download.called == (is_needed and not obstacle)
+    assert any(session.send_result.call_args.args) == is_needed
     assert node.receive_snapshot.called != is_needed
-    assert not receiver.busy
+    assert receiver._session is previous
+    assert is_needed or not repair.displaced
+    assert session.discard_frames.called, "a paused connection does not notice its end"
 
 
 @pytest.mark.parametrize("failed", [False, True])
@@ -87,6 +103,7 @@ def test_a_staged_snapshot_that_the_core_ignores_is_deleted(tmp_path, failed):
     before = snapshots.state(store, applier)
     node = Mock(has_work=False, failed=failed)
     node.config.min_free_disk = node.raft.raft_log.committed = 0
+    node.raft.raft_log.match_term.return_value = False
 
     async def receive():
         threads = Threads()
