@@ -92,7 +92,7 @@ class Sync:
         self._samples: deque[_Sample] = deque()
         self._reports: dict[int, _Report] = {}
         self._logs: dict[int, _Log] = {}
-        # Each with the member's last entry at that time. Once it has more, the failure is over.
+        # Each with the member's position at that time. Once it is further, the failure is over.
         self._snapshot_failures: dict[int, tuple[Problem, int]] = {}
         self._unmoved: dict[int, _Unmoved] = {}  # On a leader, for connected members.
 
@@ -182,7 +182,7 @@ class Sync:
 
     def _position(self, member: int) -> int:
         if member == self._raft.id:
-            return self._raft.raft_log.last_index()
+            return self._raft.raft_log.committed  # Catching up can shorten a log that conflicts.
         progress = self._raft.prs.get(member)
         return 0 if progress is None else progress.matched
 

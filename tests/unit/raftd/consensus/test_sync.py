@@ -120,6 +120,15 @@ def test_a_failed_snapshot_is_the_reason_until_the_member_gets_further():
     assert bench.sync.snapshot_failure(3) is None
 
 
+def test_a_failed_snapshot_is_forgotten_when_catching_up_shortens_the_log():
+    bench = Bench(leader=2)
+    bench.log.committed, bench.log.last = 10, 50
+    bench.sync.snapshot_failed(1, "the disk has 5 free")
+    assert bench.sync.snapshot_failure(1) is not None
+    bench.log.committed = bench.log.last = 20
+    assert bench.sync.snapshot_failure(1) is None
+
+
 def test_an_entry_that_waits_a_window_for_its_commit_is_noticed():
     bench = Bench(leader=1)
     bench.log.last = 11
