@@ -1,13 +1,15 @@
 """A descriptor of a replicated class may fail when it is fetched from the class."""
 
 from contextlib import nullcontext
+from dataclasses import make_dataclass
 
 import pytest
 
 import raftd
+from raftd.objects.state.visits import LARGE_ITEMS
 from tests.objects.changes import kinds
 from tests.objects.changes.cluster import Cluster, Program
-from tests.objects.test_former_values import Holder
+from tests.objects.test_former_values import Holder, _running
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -69,6 +71,50 @@ def test_a_read_changes_a_container_that_has_one(member, version):
     node.root.look(lambda o: o._rows.append(1))
     with pytest.raises(TypeError) if version == 3 else nullcontext():  # As on members of 0.3.0.
         assert node.call("seen", "_rows") == "[]"
+
+
+def _new_job():
+    kind = raftd.storable(make_dataclass("Job", ["size"]))
+    kind.size = Field("size")
+    return kind(3)
+
+
+@pytest.mark.parametrize("version", [2, 3, 4])
+def test_a_cache_that_holds_one_is_reset_with_its_flag(member, version):
+    class Root(Holder):
+        def __init__(self):
+            self._jobs, self._is_built = [], False
+
+    node, job = member(Root, version), _new_job()
+    node.root.look(lambda o: (o._jobs.append(job), setattr(o, "_is_built", True)))
+    node.call("seen", "_is_built")
+    assert node.root.look(lambda o: (o._jobs, o._is_built)) == ([], False)
+
+
+def test_a_call_at_version_3_misses_one_that_a_running_read_has_added(member):
+    job, other = _new_job(), raftd.storable(make_dataclass("Other", []))()
+
+    class Root(Holder):
+        def __init__(self):
+            self._jobs = dict.fromkeys(range(LARGE_ITEMS + 1), other)
+
+    with _running(node := member(Root, 3), "read", lambda o: o._jobs.__setitem__(-1, job)):
+        assert "Job" not in node.call("seen", "_jobs")
+
+
+def test_a_callback_at_version_3_reads_another_object_that_holds_one(member):
+    class Root(Holder):
+        def __init__(self):
+            self._jobs = [_new_job()]
+
+    class Caller(raftd.Replicated):
+        @raftd.replicated
+        def notify(self):
+            node.root.look(lambda o: o._jobs.append(1))
+
+    node = member(Root, 4)
+    member(Caller, 3).call("notify")
+    assert node.call("seen", "_jobs") == "[Job(size=3)]"
 
 
 _LATE = """

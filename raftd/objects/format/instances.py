@@ -170,8 +170,15 @@ def _is_same(one: Any, other: Any, seen: dict[tuple[int, int], Any]) -> bool:
     return _is_same(mine[1:], theirs[1:], seen)
 
 
-def parts_of(value: Any, retries: int = _LISTING_RETRIES) -> list[Any] | None:
-    """Return factory, arguments, state, items and pairs of an object; None if it does not tell."""
+def parts_of(
+    value: Any, retries: int = _LISTING_RETRIES, *, for_reads: bool = False
+) -> list[Any] | None:
+    """Return factory, arguments, state, items and pairs of an object; None if it does not tell.
+
+    Args:
+        for_reads: They serve to hide the changes of reads. Calls and commits go on with that work,
+            and must get the same parts as the read, at any cluster version.
+    """
     try:
         reduced = value.__reduce_ex__(4)
     except RecursionError:
@@ -187,13 +194,25 @@ def parts_of(value: Any, retries: int = _LISTING_RETRIES) -> list[Any] | None:
     except RuntimeError as error:
         if not retries or type(error) is not RuntimeError:
             raise
-        return parts_of(value, retries - 1)
+        return parts_of(value, retries - 1, for_reads=for_reads)
     if type(state) is dict:  # To fill a cache is not a change.
         state = state.copy()  # Another thread may be filling one.
-        may_raise = not applying.features.ignores_caches  # The call fails on members of 0.3.0.
+        may_raise = not (for_reads or applying.features.ignores_caches)  # As a call of 0.3.0 does.
         cached = {k for k in state if has_cached_property(type(value), k, may_raise=may_raise)}
         state = {key: item for key, item in state.items() if key not in cached} or None
     return [factory, arguments, state, items, list(zip(flat[::2], flat[1::2], strict=False))]
+
+
+def set_state(instance: Any, state: Any) -> None:
+    """Give a new instance the state that `parts_of` has returned."""
+    if hasattr(type(instance), "__setstate__"):
+        instance.__setstate__(state)
+        return
+    attributes, slots = state if type(state) is tuple else (state, {})
+    if attributes:
+        vars(instance).update(attributes)
+    for name, value in slots.items():
+        object.__setattr__(instance, name, value)
 
 
 def _recorded_fields(

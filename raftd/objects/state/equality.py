@@ -59,7 +59,7 @@ def is_it(found: tuple[Any, ...], value: Any) -> bool:
 
 
 def fingerprint(value: Any) -> Any:
-    return Fingerprint(value, lambda _: True).parts
+    return Fingerprint(value, lambda _: True, for_reads=True).parts
 
 
 def _have_equal_items(one: Collection[Any], other: Collection[Any]) -> bool:

@@ -31,7 +31,7 @@ from raftd.objects.format import classes, log, standard_types
 from raftd.objects.format.carried import carried_by
 from raftd.objects.format.codec import Unstorable, parse_text, text_of
 from raftd.objects.format.features import applying
-from raftd.objects.format.instances import new_value, parts_of
+from raftd.objects.format.instances import new_value, parts_of, set_state
 from raftd.objects.format.namespaces import defined_in, members_of
 from raftd.objects.format.placeholders import Unknown, meaning
 from raftd.objects.format.schemas import Schema
@@ -224,7 +224,7 @@ def shared_in(state: State, value: Any) -> list[int]:
     """Return the ids of the parts of a value that belong to the process."""
     return [
         id(part)
-        for part in Fingerprint(value, lambda instance: True).shared
+        for part in Fingerprint(value, lambda instance: True, for_reads=True).shared
         if not issubclass(type(part), _SHARED_DATA)
         and not (issubclass(type(part), Stateful) and is_in(state, part))
     ]
@@ -364,6 +364,8 @@ def new_copier() -> Callable[[Any], Any]:
 
 
 class _Copier:
+    _for_reads = False
+
     def __init__(
         self,
         where: str,
@@ -477,7 +479,7 @@ class _Copier:
 
     def _object(self, value: Any) -> Any:
         try:
-            parts = parts_of(value)
+            parts = parts_of(value, for_reads=self._for_reads)
         finally:
             if self._overtaken:  # Also instead of an error that the change has caused.
                 raise Overtaken
@@ -487,7 +489,7 @@ class _Copier:
         try:
             result = self._note(value, factory(*self.copy(arguments)))
             if state is not None:
-                _set_state(result, self.copy(state))
+                set_state(result, self.copy(state))
             for item in items:
                 result.append(self.copy(item))
             for key, item in pairs:
@@ -499,17 +501,6 @@ class _Copier:
         return result
 
 
-def _set_state(instance: Any, state: Any) -> None:
-    if hasattr(type(instance), "__setstate__"):
-        instance.__setstate__(state)
-        return
-    attributes, slots = state if type(state) is tuple else (state, {})
-    if attributes:
-        vars(instance).update(attributes)
-    for name, value in slots.items():
-        object.__setattr__(instance, name, value)
-
-
 class Fingerprint:
     """The types, contents and order of a value at one moment.
 
@@ -518,6 +509,7 @@ class Fingerprint:
         identities: Tell one lock or callback from another.
         schemas: Given if the result decides what is stored, which must not depend on the fields
             that this member's classes have.
+        for_reads: See `parts_of`.
     """
 
     def __init__(
@@ -527,12 +519,14 @@ class Fingerprint:
         *,
         identities: bool = True,
         schemas: Mapping[str, Schema] | None = None,
+        for_reads: bool = False,
     ) -> None:
         self.has_shared = self._has_data = False
         self.shared: list[Any] = []  # Without the factories of defaultdicts.
         self._is_own = is_own
         self._identities = identities
         self._schemas = schemas or {}
+        self._for_reads = for_reads
         self._seen: dict[int, tuple[int, Any]] = {}  # By id: a number, and the value itself.
         self._caches: list[tuple[int, dict[str, Any]]] = []  # With the number of their owner.
         self.parts = self._of(value), self._of(self._caches) if self._caches else None
@@ -576,7 +570,7 @@ class Fingerprint:
             return kind, *map(self._of, items), *map(self._of, items.values())
         if is_replicated:
             return kind, self._of(dict(sorted(_contents(value).items())))
-        parts = None if issubclass(kind, Iterator) else parts_of(value)
+        parts = None if issubclass(kind, Iterator) else parts_of(value, for_reads=self._for_reads)
         if parts and (names := _cached_properties(kind)):
             parts[2] = self._without_caches(parts[2], names)
         if parts and isinstance(form := classes.BY_TYPE.get(kind), classes.Record):
@@ -636,6 +630,8 @@ def _without_carried_defaults(state: Any, form: classes.Record, schema: Schema) 
 
 
 class _Saver(_Copier):
+    _for_reads = True
+
     def __init__(
         self, earlier: Mapping[int, tuple[Any, Any]], undone: Callable[[Any], Any]
     ) -> None:
