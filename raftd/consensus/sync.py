@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from raft import ProgressState, StateRole, majority
+from raft import ProgressState, StateRole
 from raftd.consensus.causes import Problem, write_refusal
 from raftd.consensus.context import NodeContext
 from raftwire.limits import MEMBERS_MAX
@@ -60,6 +60,8 @@ class _Log(NamedTuple):
     # The nodes that may lead by this log, and the entry that it asks a candidate to have.
     candidates: frozenset[int] = frozenset()
     required: tuple[int, int] = (0, 0)
+    # The nodes that already required a later entry when this report arrived.
+    ahead: frozenset[int] = frozenset()
 
 
 def _halves(*lists: Sequence[int]) -> list[set[int]]:
@@ -146,12 +148,14 @@ class Sync:
     def heard_log(self, peer_id: int, report: LogReport) -> None:
         """Record a member's report of its log."""
         holder = [peer_id] if report.rollback_index else []  # See `StrandedRollback`.
+        end = max((report.term, report.index), (report.last_term, report.last_index))
         self._logs[peer_id] = _Log(
             _halves(report.applied_voters, report.applied_voters_outgoing),
-            max((report.term, report.index), (report.last_term, report.last_index)),
+            end,
             (report.finalize_term, report.finalize_index),
             frozenset([*report.voters[: 2 * MEMBERS_MAX], *holder]),
             (report.term, report.index),
+            frozenset(k for k, log in self._all_logs().items() if log.required > end),
         )
 
     def forget(self, peer_id: int) -> None:
@@ -257,15 +261,15 @@ class Sync:
     def only_copies(self, incomplete: set[int]) -> list[int]:
         """Return the nodes that cannot lead, but have committed entries that all voters lack.
 
-        A majority of complete logs has every such entry, although its reports may be older.
+        A report from before an entry was known here does not show that its sender lacks it.
         """
         logs = self._all_logs()
         return sorted(
             member
             for member, log in logs.items()
-            if log.candidates
-            and len(log.candidates - incomplete) < majority(len(log.candidates))
+            if log.candidates & incomplete
             and all(k in logs and logs[k].end < log.required for k in log.candidates)
+            and all(member in logs[k].ahead for k in log.candidates - {self._raft.id})
         )
 
     def former_voters(self, finalize_index: int) -> dict[int, tuple[int, int]]:

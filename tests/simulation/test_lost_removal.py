@@ -152,6 +152,28 @@ def test_health_names_the_former_voter_with_the_only_copy(cluster, learners, dow
         assert "including removed nodes" in problem.advice
 
 
+def test_health_names_the_only_copy_although_later_voters_have_complete_logs(cluster):
+    run = cluster(4)
+    nodes = run.world.nodes
+    done(run, 1, kind=Change.CHANGE, voters=[1, 2], learners=[3, 4], unsafe=True)
+    done(run, 1, kind=Change.BEGIN, voters=[1], learners=[2, 3, 4])
+    run.wait(3000.0)
+    nodes[1].note_end()
+    for node_id in 3, 4:
+        nodes[node_id].raft.step = lambda _: None
+    done(run, 1, kind=Change.FINALIZE, unsafe=True)
+    change(run, 1, 2.0, kind=Change.BEGIN, voters=[1, 3, 4], learners=[2], unsafe=True)
+    assert run.wait(1000.0, lambda: 3 in nodes[2].raft.prs.voter_ids())
+    lose_sector(run, 1)
+    for node_id in 3, 4:
+        del nodes[node_id].raft.step
+    run.mend_all()
+    assert not run.serves(5000.0)
+    for node_id in 1, 2, 3:
+        problem = why_no_leader(nodes[node_id].engine.cluster.facts())
+        assert "the only copy may be on node 2" in problem.text
+
+
 def finalize_and_write(run, voters, informed):
     """Node 1 commits a Finalize, but tells only ``informed``. Only node 2 gets the next write."""
     nodes = run.world.nodes
@@ -214,7 +236,8 @@ def test_an_incomplete_voter_waits_only_for_a_removed_one_that_can_be_elected(cl
     assert first.raft.raft_log.match_term(*committed)
 
 
-def test_old_reports_of_complete_logs_do_not_show_a_loss(cluster):
+@pytest.mark.parametrize("incomplete", [{3}, {2, 3}])
+def test_old_reports_do_not_show_a_loss(cluster, incomplete):
     run = cluster(4)
     done(run, 1, kind=Change.CHANGE, voters=[1, 2, 3], learners=[4])
     run.wait(2000.0)
@@ -223,6 +246,6 @@ def test_old_reports_of_complete_logs_do_not_show_a_loss(cluster):
     view.sync.heard_log = lambda *_: None
     assert run.serves(5000.0)
     run.wait(500.0)
-    view.incomplete.add(3)
+    view.incomplete.update(incomplete)
     learner.raft.leader_id = 0
     assert "only copy" not in why_no_leader(view.facts()).text
