@@ -27,7 +27,7 @@ from dataclasses import MISSING, asdict, dataclass, field, fields
 from typing import Final, Self
 
 from raft import majority
-from raft.eraftpb import EntryNormal
+from raft.eraftpb import AddNode, ConfChange, EntryConfChange, EntryNormal
 from raftd.offline.history import history_of
 from raftd.storage import keys
 from raftd.storage.growth import load_growth
@@ -100,7 +100,7 @@ class Report(_Document):
     learners: list[int]
     addresses: dict[str, str]  # All members' addresses at the applied index, by id as text.
     collected_ms: int  # Unix time in milliseconds.
-    # See `raftd.offline.history`. Reports of earlier releases have none of the next eight.
+    # See `raftd.offline.history`. Reports of earlier releases have none of the next nine.
     timeline: str = ""
     birth: str = ""
     history: str = ""
@@ -110,6 +110,7 @@ class Report(_Document):
     incomplete: bool = False  # The end of its log, perhaps acknowledged, was lost in a power cut.
     # The voters after a change that it has lost with that end, if it was the only voter before.
     later_voters: list[int] = field(default_factory=list)
+    promoted: int = 0  # The node that entry `config_index` has promoted; 0: none, or compacted.
     kind: str = "raftd recovery report"
     format: int = _FORMAT
 
@@ -181,7 +182,20 @@ def collect(store: LogStore, now_ms: int) -> Report:
         samples=_samples(store),
         incomplete=incomplete,
         later_voters=_later_voters(store) if incomplete else [],
+        promoted=_promoted(store),
     )
+
+
+def _promoted(store: LogStore) -> int:
+    """Return the node that the last applied change made a voter without a joint configuration."""
+    index = store.conf_state.config_index
+    if not store.first_index() <= index <= store.last_index():
+        return 0
+    ((entry, _),) = store.iterate(index, index + 1)
+    if entry.entry_type != EntryConfChange:
+        return 0
+    change = ConfChange.FromString(entry.data)
+    return change.node_id if change.change_type == AddNode else 0
 
 
 def _later_voters(store: LogStore) -> list[int]:
@@ -381,6 +395,8 @@ def _risks(
     voters = {*(newest.voters_outgoing or newest.voters)}
     writes = f"what nodes {_ids(lost)} acknowledged among themselves after entry {best.last_index}"
     incomplete = voters & _incomplete(reports)
+    # A leader counts the former voters until it has applied a promotion, which no log shows.
+    former = voters - {one.promoted for one in reports if one.config_index == newest.config_index}
     if len(voters.intersection(lost)) >= majority(len(voters)):
         yield f"{writes}; no survivor can say whether there is any"
     elif len(voters.intersection(lost) | incomplete) >= majority(len(voters)):
@@ -393,6 +409,11 @@ def _risks(
         if not lost:  # A report does not name the voters of an unapplied change.
             writes = f"writes after entry {best.last_index} on absent nodes or in incomplete logs"
         yield f"{writes}, if the membership change in entry {changes[0]} gave them a majority"
+    elif len(former & {*lost, *incomplete}) >= majority(len(former)):
+        yield (
+            f"writes after entry {best.last_index}, if the leader committed them before it applied"
+            f" the promotion of node {_ids(voters - former)} in entry {newest.config_index}"
+        )
 
 
 def _check_reports(reports: Sequence[Report], files: Mapping[int, str]) -> None:

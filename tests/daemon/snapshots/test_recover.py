@@ -102,6 +102,10 @@ def test_recovery_after_the_loss_of_two_of_three(short_dir: Path) -> None:
             again = client.propose(b"with a key", key="order-17")
             assert (again.deduplicated, again.index) == (True, kept)
 
+        # Node 1 committed entries alone until it had applied that addition.
+        new.terminate()
+        assert raftctl("recover", "plan", collected(new, short_dir))["may_lose"]
+
 
 def refusals(node: Node) -> str:
     status = node.status()

@@ -126,6 +126,16 @@ def test_an_unapplied_change_may_have_let_other_nodes_commit_alone() -> None:
     assert plan(*(report(k, conf_unapplied=[99, 100]) for k in (1, 2, 3)), force=True).may_lose
 
 
+def test_the_voters_before_a_promotion_may_have_committed_later_entries() -> None:
+    one, two, three, four = (report(k, config_index=90, **of(1, 2, 3, 4)) for k in (1, 2, 3, 4))
+    assert not plan(three, four).may_lose
+    two, four = replace(two, promoted=4), replace(four, promoted=4)
+    assert plan(three, four).may_lose
+    assert plan(replace(one, incomplete=True), three, four).may_lose
+    assert not plan(two, three).may_lose
+    assert not plan(replace(three, config_index=95), four).may_lose
+
+
 def test_the_survivor_with_the_newest_log_is_chosen() -> None:
     five = of(1, 2, 3, 4, 5)
     later = report(2, last=95, term=4, runs=[[2, 1], [40, 2], [80, 3], [91, 4]], **five)
