@@ -323,6 +323,7 @@ REPORT: Final = record(
         "samples": array(array(UINT)),
         "incomplete": BOOL,
         "later_voters": array(UINT),
+        "promoted": UINT,
     },
 )
 PLAN: Final = record(
