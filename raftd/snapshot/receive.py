@@ -136,13 +136,13 @@ class Receiver:
         except SnapshotError as error:
             damaged = isinstance(error, SnapshotDamaged)
             code, reason = Code.CORRUPT if damaged else Code.INVALID_REQUEST, str(error)
-            self._note_failure(reason)
+            self._note_failure(session, reason)
         except AdminError as error:
             code, reason = Code.INTERNAL, f"cannot save the differing state first: {error.message}"
-            self._note_failure(reason, error.hint)
+            self._note_failure(session, reason, error.hint)
         except OSError as error:
             code, reason = Code.INTERNAL, f"cannot keep the snapshot: {error}"
-            self._note_failure(reason)
+            self._note_failure(session, reason)
         except Exception as error:
             code, reason = Code.INTERNAL, f"cannot take the snapshot: {error!r}"
             if session.installing:
@@ -206,7 +206,7 @@ class Receiver:
                 return "another snapshot is being received"
             previous.lost()
             previous.wire.hang_up()
-        if reason := self._check_size(manifest):
+        if reason := self._check_size(session, manifest):
             return reason
         self._node.cluster.sync.snapshot_accepted(self._node.id)
         self._session = session
@@ -222,10 +222,11 @@ class Receiver:
             last.index <= log.committed or log.match_term(last.index, last.term)
         )
 
-    def _check_size(self, manifest: SnapshotManifest) -> str:
+    def _check_size(self, session: "SnapshotSession", manifest: SnapshotManifest) -> str:
         """Return why a snapshot is too large to install; empty if it is not."""
         if manifest.size > SNAPSHOT_BYTES_MAX:
             return self._note_failure(
+                session,
                 f"it has {manifest.size} bytes; the limit is {SNAPSHOT_BYTES_MAX}",
                 "delete data, so that the next snapshot is smaller",
             )
@@ -235,14 +236,16 @@ class Receiver:
         free = self._store.kv.free_bytes()
         if needed > free:
             return self._note_failure(
+                session,
                 f"it takes {needed} bytes to install, and the disk has {free} free",
                 "free space on that disk, or lower --min-free-disk",
             )
         return ""
 
-    def _note_failure(self, reason: str, advice: str = "") -> str:
-        """Make the reason why a snapshot is not installed known to health, and return it."""
-        self._node.cluster.sync.snapshot_failed(self._node.id, reason, advice)
+    def _note_failure(self, session: "SnapshotSession", reason: str, advice: str = "") -> str:
+        """Make the reason why a needed snapshot is not installed known to health, and return it."""
+        if not self._has_entries(session):  # On an idle cluster, nothing would end the report.
+            self._node.cluster.sync.snapshot_failed(self._node.id, reason, advice)
         return reason
 
     async def _open_part(self, manifest: SnapshotManifest) -> PartialDownload:

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import BinaryIO, Final
 
+from raft import ProgressState
 from raft.eraftpb import Message
 from raftd.consensus.flush import Threads
 from raftd.consensus.loop import RaftLoop
@@ -78,7 +79,7 @@ class Sender:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._config, self._log, self._report = node.config, node.log, node.snapshot_sent
-        self._sync = node.cluster.sync
+        self._raft, self._sync = node.raft, node.cluster.sync
         self._files = files
         self._witnesses = witnesses
         self._dial = dial
@@ -119,7 +120,10 @@ class Sender:
                 reason = str(error) or repr(error)
             if reason:
                 self._log.warning("snapshot not sent", to=to, reason=reason)
-                self._sync.snapshot_failed(to, reason)
+                # The member may have caught up meanwhile, or only its answer was lost.
+                progress = self._raft.prs.get(to)
+                if progress is not None and progress.state is ProgressState.Snapshot:
+                    self._sync.snapshot_failed(to, reason)
                 # Back off: the peer has just refused, or is unreachable.
                 failures = self._failures[to] = min(self._failures.get(to, 0) + 1, _FAILURES_MAX)
                 await asyncio.sleep(self._config.heartbeat * 2 ** (failures - 1))

@@ -26,6 +26,7 @@ def refusal(files, free):
     node.config.min_free_disk = 100
     replica.store.kv.free_bytes.return_value = free
     receiver = Receiver(node, replica, files, Mock(outvoted=dict), Mock(), Mock(), Mock(), Mock())
+    receiver._has_entries = lambda _: False
     return receiver._admit(Mock(repairs=False), OFFERED)
 
 

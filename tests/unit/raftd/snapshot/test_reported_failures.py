@@ -1,0 +1,59 @@
+"""Health learns of a failed transfer only if the member still needs the snapshot."""
+
+import asyncio
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from raft.eraftpb import Message
+from raft.progress import Progress
+from raftd.snapshot.files import SnapshotStore
+from raftd.snapshot.format import SnapshotDamaged
+from raftd.snapshot.receive import Receiver
+from raftd.snapshot.send import Sender
+from raftwire.errors import AdminError, Code
+from tests.unit.raftd.snapshot import test_snapshot as snapshots
+from tests.unit.raftd.snapshot.test_snapshot_space import log_near, session_offering
+
+
+@pytest.mark.parametrize("member", ["waits", "replicates", "has left"])
+def test_a_leader_reports_a_failure_only_while_the_member_waits(member):
+    node, progress = Mock(), Progress(1, 8)
+    node.config.heartbeat, node.raft.prs = 0, {2: progress}
+    progress.become_snapshot(9)
+
+    async def fail(_):
+        if member == "replicates":
+            progress.become_replicate()
+        elif member == "has left":
+            node.raft.prs.clear()
+        raise ConnectionResetError
+
+    async def run():
+        sender = Sender(node, *(Mock() for _ in range(4)))
+        sender._send = fail
+        await sender._run(Message(to=2))
+
+    asyncio.run(run())
+    assert node.cluster.sync.snapshot_failed.called == (member == "waits")
+    node.snapshot_sent.assert_called_once_with(2, False)
+
+
+@pytest.mark.parametrize("error", [OSError(), SnapshotDamaged("x"), AdminError(Code.QUOTA, "x")])
+@pytest.mark.parametrize("state", ["missing", "conflicting", "stored", "committed"])
+def test_a_receiver_reports_a_failure_only_while_it_lacks_the_entries(tmp_path, state, error):
+    files = SnapshotStore(tmp_path)
+    file = snapshots.made(files, *snapshots.node())
+    session, node, replica = session_offering(file), Mock(), Mock()
+    node.config.min_free_disk, replica.store.kv.free_bytes.return_value = 0, 2**30
+    node.raft.raft_log = log_near(file.header, "missing")
+
+    def fail(*_):
+        node.raft.raft_log = log_near(file.header, state)
+        raise error
+
+    receiver = Receiver(node, replica, files, Mock(outvoted=dict), *(Mock() for _ in range(4)))
+    receiver._install = AsyncMock(side_effect=fail)
+    asyncio.run(receiver._run(session))
+    assert node.cluster.sync.snapshot_failed.called == (state in ("missing", "conflicting"))
+    assert all(session.send_result.call_args.args)
