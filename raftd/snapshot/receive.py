@@ -95,7 +95,9 @@ class Receiver:
             return
         if session.message.snapshot.metadata.index <= self._applier.index:
             session.lost()
-            session.wire.hang_up()
+            # The sender would take a closed connection for a failure. A dead one's times out.
+            session.send_result(None, "")
+            session.discard_frames()
 
     def drop_obsolete_parts(self) -> None:
         """Delete the partial files that this node has passed, unless a transfer may use one.

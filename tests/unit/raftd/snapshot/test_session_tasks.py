@@ -58,7 +58,8 @@ def test_a_download_ends_when_the_log_has_made_it_obsolete(needed, term):
     receiver = Receiver(node, replica, *(mock.Mock() for _ in range(6)))
     receiver._session = session
     Snapshots.consider(mock.Mock(_receiver=receiver))
-    assert session.lost.called == session.wire.hang_up.called == (not needed)
+    answer = [mock.call.lost(), mock.call.send_result(None, ""), mock.call.discard_frames()]
+    assert session.mock_calls == ([] if needed else answer)
 
 
 @pytest.mark.parametrize("is_opening", [False, True])
