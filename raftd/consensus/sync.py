@@ -95,7 +95,7 @@ class Sync:
         self._reports: dict[int, _Report] = {}
         self._logs: dict[int, _Log] = {}
         # Each with the member's position at that time. Once it is further, the failure is over.
-        self._snapshot_failures: dict[int, tuple[Problem, int]] = {}
+        self._snapshot_failures: dict[int, tuple[Problem, tuple[int, int]]] = {}
         self._unmoved: dict[int, _Unmoved] = {}  # On a leader, for connected members.
 
     @property
@@ -114,7 +114,7 @@ class Sync:
             self._unmoved = {
                 member: _Unmoved(self._raft.term, matched, self._unmoved_since(member, now))
                 for member in self._reports
-                if leads and (matched := self._position(member)) < last_index
+                if leads and (matched := self._matched(member)) < last_index
             }
         # Reports are evaluated on arrival, so one sample from before the window is enough.
         while len(samples) > 1 and samples[1].at <= now - self.window:
@@ -123,7 +123,7 @@ class Sync:
     def _unmoved_since(self, member: int, now: float) -> float:
         """Return the time of the first sample with a member's present position; else ``now``."""
         seen = self._unmoved.get(member)
-        if seen is None or seen.term != self._raft.term or seen.matched != self._position(member):
+        if seen is None or seen.term != self._raft.term or seen.matched != self._matched(member):
             return now
         return seen.since
 
@@ -178,15 +178,19 @@ class Sync:
 
     def snapshot_failure(self, member: int) -> Problem | None:
         """Return why a member is stuck without its snapshot; None if it is not."""
-        failure, position = self._snapshot_failures.get(member, (None, 0))
+        failure, position = self._snapshot_failures.get(member, (None, (0, 0)))
         if failure is not None and self._position(member) > position:
             del self._snapshot_failures[member]
             return None
         return failure
 
-    def _position(self, member: int) -> int:
+    def _position(self, member: int) -> tuple[int, int]:
+        """Return a measure of a member's progress that never falls."""
         if member == self._raft.id:
-            return self._raft.raft_log.committed  # Catching up can shorten a log that conflicts.
+            return 0, self._raft.raft_log.committed  # Catching up can shorten a log that conflicts.
+        return self._raft.term, self._matched(member)  # Each term counts from 0 again.
+
+    def _matched(self, member: int) -> int:
         progress = self._raft.prs.get(member)
         return 0 if progress is None else progress.matched
 

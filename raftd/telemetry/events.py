@@ -80,7 +80,7 @@ _BY_KIND: Final = {
     },
     "snapshot": {
         "snapshot made": "A snapshot of the applied state was written.",
-        "snapshot sent": "A member has received and installed a snapshot.",
+        "snapshot sent": "A member has installed a snapshot, or already had its entries.",
         "snapshot not made": "Its file could not be written; the state is not affected.",
         "old snapshot not deleted": "A surplus, partial or damaged file could not be deleted.",
         "snapshot of lost data kept": "It has outlived its database, and may be the last copy.",

@@ -129,6 +129,15 @@ def test_a_failed_snapshot_is_forgotten_when_catching_up_shortens_the_log():
     assert bench.sync.snapshot_failure(1) is None
 
 
+@pytest.mark.parametrize("member", [1, 3])
+def test_only_a_nodes_own_failed_snapshot_outlasts_the_term(member):
+    bench = Bench(leader=1)
+    bench.second(10, n2=10, n3=1)
+    bench.sync.snapshot_failed(member, "the disk has 5 free")
+    bench.raft.term, bench.raft.prs.progress[3].matched = 3, 0
+    assert (bench.sync.snapshot_failure(member) is not None) == (member == 1)
+
+
 def test_an_entry_that_waits_a_window_for_its_commit_is_noticed():
     bench = Bench(leader=1)
     bench.log.last = 11
