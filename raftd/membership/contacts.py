@@ -82,16 +82,16 @@ class Contacts(dict[int, Contact]):
         Otherwise the same process has reconnected, and its announcements and requests still hold.
         """
         contact = self[peer_id]
-        previous, present = contact.connection, contact.incarnation
+        previous, present = contact.connections(), contact.incarnation
         contact.connection, contact.incarnation = connection, incarnation
-        if previous is None:
+        if not previous:
             return True
         if present == incarnation:
             # For example this node's address has changed. The peer closes the old connection after
             # its last frame. Closing it here would lose those frames, and the client of a
             # forwarded proposal would never get its answer.
-            contact.draining.append(previous)
-            self._call_later(_REPLACED_SECONDS, self._end_draining, contact, previous)
+            contact.draining = previous
+            self._call_later(_REPLACED_SECONDS, self._end_draining, contact, previous[-1])
             if len(contact.draining) > _REPLACED_MAX:
                 oldest, second = contact.draining[:2]
                 self._end_draining(contact, second if oldest is contact.in_use() else oldest)
@@ -101,8 +101,8 @@ class Contacts(dict[int, Contact]):
             contact.duplicate = present
             self._log.warning("two processes run as one node", peer=peer_id)
         contact.replaced = present
-        stale, contact.draining = [*contact.draining, previous], []
-        for each in stale:  # The peer has restarted.
+        contact.draining = []
+        for each in previous:  # The peer has restarted.
             each.hang_up()
         return True
 
