@@ -245,8 +245,12 @@ class Receiver:
         return ""
 
     def _note_failure(self, session: "SnapshotSession", reason: str, advice: str = "") -> str:
-        """Make the reason why a needed snapshot is not installed known to health, and return it."""
-        if not self._has_entries(session):  # On an idle cluster, nothing would end the report.
+        """Make the reason why a needed snapshot is not installed known to health, and return it.
+
+        It counts as a refusal of writes until the next offer or commit. Neither need come to a node
+        that stores the log without the snapshot, and the refusal itself may prevent a commit.
+        """
+        if not (session.repairs or self._has_entries(session)):
             self._node.cluster.sync.snapshot_failed(self._node.id, reason, advice)
         return reason
 

@@ -57,3 +57,21 @@ def test_a_receiver_reports_a_failure_only_while_it_lacks_the_entries(tmp_path, 
     asyncio.run(receiver._run(session))
     assert node.cluster.sync.snapshot_failed.called == (state in ("missing", "conflicting"))
     assert all(session.send_result.call_args.args)
+
+
+@pytest.mark.parametrize("free", [0, 2**30])
+@pytest.mark.parametrize("error", [OSError(), SnapshotDamaged("x"), AdminError(Code.QUOTA, "x")])
+def test_a_failed_repair_is_not_reported_as_a_refusal_of_writes(tmp_path, free, error):
+    files = SnapshotStore(tmp_path)
+    file = snapshots.made(files, *snapshots.node())
+    session, node, replica = session_offering(file), Mock(), Mock()
+    session.next.return_value.offer.repair = True
+    node.config.min_free_disk, replica.store.kv.free_bytes.return_value = 0, free
+    node.raft.raft_log = log_near(file.header, "committed")
+    repair = Mock(awaits=session.peer_id)
+    receiver = Receiver(node, replica, files, Mock(outvoted=dict), repair, Mock(), Mock(), Mock())
+    receiver._install = AsyncMock(side_effect=error)
+    asyncio.run(receiver._run(session))
+    assert receiver._install.called == bool(free)
+    assert all(session.send_result.call_args.args)
+    node.cluster.sync.snapshot_failed.assert_not_called()
