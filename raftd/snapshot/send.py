@@ -157,8 +157,17 @@ class Sender:
             OSError, RemoteError: The connection has failed.
         """
         answers: _Answers = asyncio.Queue()
-        dialer = await self._dial(message.to, answers.put_nowait)
+        ended: asyncio.Future[None] = self._loop.create_future()
+
+        def hear(frame: PeerFrame) -> None:
+            answers.put_nowait(frame)
+            if frame.HasField("done") and not ended.done():
+                ended.set_result(None)
+
+        dialer = await self._dial(message.to, hear)
         dialer.closed.add_done_callback(lambda _: answers.put_nowait(None))
+        # A thin link may need minutes for the buffered chunks, which nobody reads any more.
+        ended.add_done_callback(lambda _: dialer.reset())
         transport = dialer.transport
         assert transport is not None
         transport.set_write_buffer_limits(high=BUFFERED_BYTES_MAX)
@@ -184,7 +193,11 @@ class Sender:
                 if not repair:
                     self.transfers[message.to] = transfer
                     self._sync.snapshot_accepted(message.to)
-                await self._send_chunks(dialer, source, transfer, answers)
+                try:
+                    await self._send_chunks(dialer, source, transfer, answers)
+                except ConnectionResetError:
+                    if not ended.done():
+                        raise
                 self._failures.pop(message.to, None)
                 answer = await self._answer(dialer, answers)
                 while answer.HasField("resume"):
