@@ -240,7 +240,7 @@ class Snapshots:
         return SnapshotSession(self._receiver, peer_id, wire)
 
     def tick(self) -> None:
-        """Note which members answer, for `needed_from`."""
+        """Note which members answer, for `needed_from`, and which have caught up."""
         self._hold.tick()
 
     def needed_from(self, near: int) -> int:

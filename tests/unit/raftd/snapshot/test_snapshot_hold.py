@@ -23,6 +23,7 @@ class Sent:
         self.files: dict[int, SnapshotFile] = {}
         self.forgotten: list[int] = []
         self.forgot_all = 0
+        self.busy = True
 
     def unfinished(self, to: int, at_least: int) -> SnapshotFile | None:
         file = self.files.get(to)
@@ -74,6 +75,20 @@ def test_the_file_of_an_interrupted_transfer_is_released_once_the_member_has_its
         assert (scene.needed(), list(files.pinned)) == (121, ["offered"])
         scene.at(2, 120)
         assert (scene.needed(), list(files.pinned)) == (0, [])
+
+    asyncio.run(run())
+
+
+def test_that_file_is_released_without_a_compaction() -> None:
+    async def run() -> None:
+        scene, files = Scene(), Mock()
+        files.find = {"offered": Mock(header=Mock(index=120))}.get
+        scene.hold._sender = sender = Sender(Mock(), files, Mock(), Mock(), Mock())
+        sender._unfinished[2] = "offered"
+        for matched, pinned in (119, ["offered"]), (120, []):
+            scene.at(2, matched)
+            scene.hold.tick()
+            assert list(files.pinned) == pinned
 
     asyncio.run(run())
 
