@@ -116,9 +116,16 @@ class Sync:
                 for member in self._reports
                 if leads and (matched := self._matched(member)) < last_index
             }
+        for member in list(filter(self._has_left, self._snapshot_failures)):
+            del self._snapshot_failures[member]  # No further offer will end it.
         # Reports are evaluated on arrival, so one sample from before the window is enough.
         while len(samples) > 1 and samples[1].at <= now - self.window:
             samples.popleft()
+
+    def _has_left(self, member: int) -> bool:
+        """A new node has no configuration before its snapshot, but hears from a leader."""
+        is_led = member == self._raft.id and self._raft.leader_id != 0
+        return self._raft.prs.get(member) is None and not is_led
 
     def _unmoved_since(self, member: int, now: float) -> float:
         """Return the time of the first sample with a member's present position; else ``now``."""
@@ -334,6 +341,8 @@ class Sync:
         report = self._reports.get(self._raft.leader_id)
         if report is not None and report.stalled_index > committed:
             return report.stalled_index  # This node may not have received that entry.
+        if report is not None and self._raft.raft_log.last_term() != self._raft.term:
+            return 0  # The leader may not have these entries, so only its report counts.
         waited = min(self._window_start().last_index, self._raft.raft_log.last_index())
         return committed + 1 if waited > committed else 0
 

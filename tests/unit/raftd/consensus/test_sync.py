@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raft import Config, MemStorage, ProgressState, RawNode, StateRole
+from raft import Config, MemStorage, Progress, ProgressState, RawNode, StateRole
 from raft.eraftpb import ConfState
 from raftd.consensus.causes import write_refusal
 from raftd.consensus.facts import Facts, MemberStatus
@@ -20,6 +20,7 @@ class Bench:
         self.now = 100.0
         self.log = SimpleNamespace(committed=10, applied=10, last=10)
         self.log.last_index = lambda: self.log.last
+        self.log.last_term = lambda: 1
         state = StateRole.Leader if leader == 1 else StateRole.Follower
         self.raft = SimpleNamespace(
             id=1,
@@ -136,6 +137,38 @@ def test_only_a_nodes_own_failed_snapshot_outlasts_the_term(member):
     bench.sync.snapshot_failed(member, "the disk has 5 free")
     bench.raft.term, bench.raft.prs.progress[3].matched = 3, 0
     assert (bench.sync.snapshot_failure(member) is not None) == (member == 1)
+
+
+def test_a_failed_snapshot_is_forgotten_when_its_member_leaves():
+    bench = Bench(leader=1)
+    bench.sync.snapshot_failed(3, "the disk has 5 free")
+    bench.second(10, n2=10)
+    assert bench.sync.snapshot_failure(3) is not None
+    bench.raft.prs.remove(3)
+    bench.second(10, n2=10)
+    bench.raft.prs.insert_learner(3, Progress(1, 8))
+    assert bench.sync.snapshot_failure(3) is None
+
+
+def test_a_new_node_forgets_its_failed_snapshot_when_no_leader_wants_it():
+    bench = Bench(leader=2)
+    bench.raft.prs.remove(1)
+    bench.sync.snapshot_failed(1, "the disk has 5 free")
+    bench.second(10)
+    assert bench.sync.snapshot_failure(1) is not None
+    bench.raft.leader_id = 0
+    bench.second(10)
+    assert bench.sync.snapshot_failure(1) is None
+
+
+@pytest.mark.parametrize(("term", "reported", "stalled"), [(1, 0, 11), (2, 0, 0), (2, 11, 11)])
+def test_entries_of_an_earlier_term_do_not_show_that_the_leader_stalls(term, reported, stalled):
+    bench = Bench(leader=2)
+    bench.raft.term, bench.log.last = term, 30
+    for _ in range(4):
+        bench.now += 1
+        bench.sync.heard(2, 10, reported)
+    assert bench.sync.stalled_index() == stalled
 
 
 def test_an_entry_that_waits_a_window_for_its_commit_is_noticed():
