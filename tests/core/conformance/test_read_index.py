@@ -574,3 +574,23 @@ def test_a_tick_that_the_program_has_counted_is_not_counted_again(timer: str) ->
     assert raft.ticks == before + 1
     getattr(raft, timer)()
     assert raft.ticks == before + 2
+
+
+@pytest.mark.parametrize("timer", ["tick_election", "tick_heartbeat"])
+def test_a_faster_timer_does_not_shorten_read_leases(
+    monkeypatch: pytest.MonkeyPatch, timer: str
+) -> None:
+    raft = (a_leader if timer == "tick_heartbeat" else a_member)(**LEASE).raft
+    original, before, seen = getattr(raft, timer), raft.ticks, []
+
+    def twice() -> bool:
+        for _ in range(2):
+            original()
+            seen.append(raft.ticks - before)
+        return False
+
+    monkeypatch.setattr(raft, timer, twice)
+    raft.tick()
+    raft.tick()
+    original()
+    assert (seen, raft.ticks - before) == ([1, 1, 2, 2], 3)
