@@ -19,7 +19,7 @@ them stops, instead of acknowledging that leader's log or answering reads by its
 with old copies of their data count the terms again, so entries of equal terms are compared too.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
@@ -342,12 +342,22 @@ class LostEntries:
         term, index = sync.own_finalize()
         if index <= raft.raft_log.committed or not (former := sync.former_voters(index)):
             return
-        if self._enough is not None and raft.prs.has_quorum(raft.prs.voter_ids() - former.keys()):
-            return  # The others may have committed the lost entries, and can elect their holder.
+        if self._enough is not None and self._may_regain_entries(former.keys()):
+            return
         latest = _Place(*max(former.values()))
         if raft.raft_log.match_term(latest.number, latest.term):
             raft.maybe_commit_by_vote(Message(commit=index, commit_term=term))
             self._context.schedule()
+
+    def _may_regain_entries(self, former: Set[int]) -> bool:
+        """Return whether a leaving voter may still bring back what this incomplete log has lost."""
+        prs = self._raft.prs
+        if prs.has_quorum(prs.voter_ids() - former):
+            return True  # The others may have committed the lost entries, and can elect a holder.
+        # The former voters refuse only a removed holder. One that stays as a learner gets votes.
+        demoted = set(prs.to_conf_state().learners_next)
+        unheard = prs.voter_ids() - self._ends.keys() - {self._context.id}
+        return bool(unheard or demoted.intersection(self.longer_logs()))
 
     def _kind_after(self, index: int) -> str:
         """Return the kind of the next unapplied membership entry; "" if there is none."""

@@ -174,12 +174,12 @@ def test_health_names_the_only_copy_although_later_voters_have_complete_logs(clu
         assert "the only copy may be on node 2" in problem.text
 
 
-def finalize_and_write(run, voters, informed):
+def finalize_and_write(run, voters, informed, learners=()):
     """Node 1 commits a Finalize, but tells only ``informed``. Only node 2 gets the next write."""
     nodes = run.world.nodes
     old = nodes[1].raft.prs.voter_ids()
     addrs = {k: f"host{k}" for k in voters if k not in old}
-    done(run, 1, kind=Change.BEGIN, voters=voters, addrs=addrs)
+    done(run, 1, kind=Change.BEGIN, voters=voters, learners=learners, addrs=addrs)
     run.wait(3000.0)
     leader, commit = nodes[1].engine, nodes[1].raft.maybe_commit
     raft, others = leader.raft, {*old, *voters} - {1}
@@ -196,8 +196,14 @@ def finalize_and_write(run, voters, informed):
     leader.call(lambda: leader.raw.propose(b"", b""))
     run.wait(50.0)
     leader.call(commit)
-    assert run.wait(10_000.0, lambda: nodes[2].engine.cluster.turned_away)
-    assert all(k in nodes[k].raft.prs.removed for k in informed)
+    if learners:  # The leader now commits the write alone, and the learners hear of that.
+        del raft.maybe_commit
+        leader.call(commit)
+        run.wait(1000.0)
+        assert raft.raft_log.committed == raft.raft_log.last_index()
+    else:
+        assert run.wait(10_000.0, lambda: nodes[2].engine.cluster.turned_away)
+    assert all(k not in nodes[k].raft.prs.voter_ids() for k in informed)
     return [nodes[k].raft for k in others]
 
 
@@ -234,6 +240,29 @@ def test_an_incomplete_voter_waits_only_for_a_removed_one_that_can_be_elected(cl
     run.mend_all()
     assert run.serves(20_000.0)
     assert first.raft.raft_log.match_term(*committed)
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.parametrize("informed", [{3, 4}, {2, 3, 4}])
+def test_an_incomplete_voter_waits_for_a_demoted_one(cluster, informed, is_late):
+    run = cluster(4)
+    for raft in finalize_and_write(run, [1], informed, learners=[2, 3, 4]):
+        vars(raft).pop("step", None)
+    nodes = run.world.nodes
+    written = nodes[1].raft.raft_log.commit_info()
+    if is_late:
+        run.kill(2)
+    lose_sector(run, 1)
+    if is_late:
+        run.mend_all(but=[2])
+        assert not run.serves(10_000.0)
+    run.mend_all()
+    if 2 in informed:
+        assert not run.serves(10_000.0)
+        assert "only copy may be on node 2" in why_no_leader(nodes[1].engine.cluster.facts()).text
+    else:
+        assert run.serves(20_000.0)
+        assert nodes[1].raft.raft_log.match_term(*written)
 
 
 @pytest.mark.parametrize("incomplete", [{3}, {2, 3}])
