@@ -24,7 +24,7 @@ import shlex
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import MISSING, asdict, dataclass, field, fields
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from raft import majority
 from raft.eraftpb import AddNode, ConfChange, EntryConfChange, EntryNormal
@@ -41,8 +41,9 @@ from raftd.storage.log_store import FIRST_APPLIED, LogStore
 from raftd.storage.standing import load_standing
 from raftwire.errors import REPLACE, RESTORE_ALL, SALVAGE, in_lines
 
-_FORMAT: Final = 1
-"""Format version of reports and plans."""
+_REPORT_FORMAT: Final = 2
+_PLAN_FORMAT: Final = 1
+"""A recovered data directory keeps its plan, and each start reads it."""
 
 _SAMPLED_TERMS: Final = 64
 
@@ -66,7 +67,9 @@ class _Document:
         if values.get("kind") != kind:
             raise RecoveryRefused(f"{what} is not a {kind}")
         required = {k for k, one in known.items() if one.default is one.default_factory is MISSING}
-        if values.get("format") != _FORMAT or not required <= values.keys() <= known.keys():
+        newest: Any = known["format"].default
+        is_known = values.get("format") in range(1, newest + 1)
+        if not (is_known and required <= values.keys() <= known.keys()):
             raise RecoveryRefused(f"{what} was made by another version of raftd; make it again")
         return cls(**values)
 
@@ -100,7 +103,7 @@ class Report(_Document):
     learners: list[int]
     addresses: dict[str, str]  # All members' addresses at the applied index, by id as text.
     collected_ms: int  # Unix time in milliseconds.
-    # See `raftd.offline.history`. Reports of earlier releases have none of the next nine.
+    # See `raftd.offline.history`. Reports of format 1 have none of the next nine.
     timeline: str = ""
     birth: str = ""
     history: str = ""
@@ -112,7 +115,7 @@ class Report(_Document):
     later_voters: list[int] = field(default_factory=list)
     promoted: int = 0  # The node that entry `config_index` has promoted; 0: none, or compacted.
     kind: str = "raftd recovery report"
-    format: int = _FORMAT
+    format: int = _REPORT_FORMAT
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +142,7 @@ class Plan(_Document):
     words: list[str]  # The plan explained in sentences, for the operator.
     planned_ms: int
     kind: str = "raftd recovery plan"
-    format: int = _FORMAT
+    format: int = _PLAN_FORMAT
 
 
 def collect(store: LogStore, now_ms: int) -> Report:
@@ -396,10 +399,12 @@ def _risks(
     writes = f"what nodes {_ids(lost)} acknowledged among themselves after entry {best.last_index}"
     incomplete = voters & _incomplete(reports)
     # A leader counts the former voters until it has applied a promotion, which no log shows.
-    former = voters - {one.promoted for one in reports if one.config_index == newest.config_index}
+    current = [one for one in reports if one.config_index == newest.config_index]
+    former = voters - {one.promoted for one in current}
+    gone = voters & {*lost, *incomplete}
     if len(voters.intersection(lost)) >= majority(len(voters)):
         yield f"{writes}; no survivor can say whether there is any"
-    elif len(voters.intersection(lost) | incomplete) >= majority(len(voters)):
+    elif len(gone) >= majority(len(voters)):
         copy = f"; the only copy may be on node {_ids(lost)}, so start that instead if you can"
         yield (
             f"acknowledged entries after entry {best.last_index}, because node {_ids(incomplete)}"
@@ -409,11 +414,22 @@ def _risks(
         if not lost:  # A report does not name the voters of an unapplied change.
             writes = f"writes after entry {best.last_index} on absent nodes or in incomplete logs"
         yield f"{writes}, if the membership change in entry {changes[0]} gave them a majority"
-    elif len(former & {*lost, *incomplete}) >= majority(len(former)):
+    elif len(former & gone) >= majority(len(former)):
         yield (
             f"writes after entry {best.last_index}, if the leader committed them before it applied"
             f" the promotion of node {_ids(voters - former)} in entry {newest.config_index}"
         )
+    elif _may_hide_a_promotion(current) and gone and len(gone) >= majority(len(voters) - 1):
+        yield (
+            f"writes after entry {best.last_index}, if entry {newest.config_index} promoted a"
+            " survivor; to find out, collect the reports again with this version of raftctl"
+        )
+
+
+def _may_hide_a_promotion(reports: Sequence[Report]) -> bool:
+    """Return whether only reports of format 1 are of logs that have their last change."""
+    formats = {one.format for one in reports if one.first_index <= one.config_index}
+    return formats == {1} and not reports[0].voters_outgoing
 
 
 def _check_reports(reports: Sequence[Report], files: Mapping[int, str]) -> None:

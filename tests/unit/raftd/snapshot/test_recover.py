@@ -136,6 +136,26 @@ def test_the_voters_before_a_promotion_may_have_committed_later_entries() -> Non
     assert not plan(replace(three, config_index=95), four).may_lose
 
 
+def test_a_report_of_format_1_does_not_rule_out_a_promotion() -> None:
+    def old(node_id: int, voters: int = 4, **other: Any) -> Report:
+        values = {"config_index": 90, "format": 1, **of(*range(1, voters + 1))} | other
+        return Report.decode(report(node_id, **values).encode(), "the report")
+
+    assert any("collect the reports again" in line for line in plan(old(3), old(4)).words)
+    assert plan(old(3), old(4)).may_lose
+    assert not plan(old(3), replace(old(4), format=2)).may_lose
+    assert not plan(old(4, config_index=0), old(3, config_index=0)).may_lose
+    assert not plan(old(2, 3), old(3, 3), force=True).may_lose
+
+
+def test_reports_and_plans_have_formats_of_their_own() -> None:
+    made = plan(report(1))
+    assert (report(1).format, made.format) == (2, 1)
+    for later in report(1, format=3), replace(made, format=2), report(1, format="2"):
+        with pytest.raises(RecoveryRefused, match="another version"):
+            type(later).decode(later.encode(), "the file")
+
+
 def test_the_survivor_with_the_newest_log_is_chosen() -> None:
     five = of(1, 2, 3, 4, 5)
     later = report(2, last=95, term=4, runs=[[2, 1], [40, 2], [80, 3], [91, 4]], **five)
