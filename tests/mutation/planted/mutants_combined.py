@@ -323,3 +323,17 @@ plant(
     (f"{_CHECKS}.require_lasting", "if is_undone:", "if False:"),
     needs=_with("operator"),
 )
+plant(
+    "combined-removed-voter-never-campaigns",
+    "a removed voter with the longest log refuses every candidate, and does not stand itself",
+    "test",
+    (f"{_LOST}.must_finish_removal", "self._holds_removal() and", "False and"),
+    needs=_test("the_survivors_serve", "interrupted_changes"),
+)
+plant(
+    "combined-removal-commit-not-learned",
+    "the remaining voters never learn that a former voter has applied the Finalize",
+    "test",
+    (f"{_LOST}.heard", "self._commit_removal()", "pass"),
+    needs=_test("the_survivors_serve", "interrupted_changes"),
+)
