@@ -201,7 +201,7 @@ def test_a_campaign_is_left_to_the_old_voters_that_lack_the_finalize(cluster, no
     assert run.wait(5000.0, run.world.nodes[4].raft.prs.is_in_membership_change)
     run.kill(4)
     run.sever(apart([1], [2, 3]))
-    first.propose_finalize()
+    run.world.nodes[1].engine.call(first.propose_finalize)
     assert run.wait(20_000.0, lambda: not any(run.world.nodes[k].raft.leader_id for k in (1, 2, 3)))
     heal(run)
     abort = Change(kind=Change.ABORT, campaign=True)
