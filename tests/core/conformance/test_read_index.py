@@ -572,25 +572,28 @@ def test_a_tick_that_the_program_has_counted_is_not_counted_again(timer: str) ->
     raft.ticks += 1
     getattr(raft, timer)()
     assert raft.ticks == before + 1
-    getattr(raft, timer)()
+    extra = raft.config.election_tick if timer == "tick_election" else 0
+    for _ in range(extra + 1):  # The program has stopped counting.
+        getattr(raft, timer)()
     assert raft.ticks == before + 2
 
 
-@pytest.mark.parametrize("timer", ["tick_election", "tick_heartbeat"])
-def test_a_faster_timer_does_not_shorten_read_leases(
-    monkeypatch: pytest.MonkeyPatch, timer: str
+@pytest.mark.parametrize("pattern", ["inside tick", "after tick", "own count", "idle"])
+def test_a_faster_election_timer_does_not_shorten_a_given_lease(
+    monkeypatch: pytest.MonkeyPatch, pattern: str
 ) -> None:
-    raft = (a_leader if timer == "tick_heartbeat" else a_member)(**LEASE).raft
-    original, before, seen = getattr(raft, timer), raft.ticks, []
-
-    def twice() -> bool:
-        for _ in range(2):
-            original()
-            seen.append(raft.ticks - before)
-        return False
-
-    monkeypatch.setattr(raft, timer, twice)
-    raft.tick()
-    raft.tick()
-    original()
-    assert (seen, raft.ticks - before) == ([1, 1, 2, 2], 3)
+    raft = a_member(**LEASE).raft
+    timer, before = raft.tick_election, raft.ticks
+    if pattern == "inside tick":
+        monkeypatch.setattr(raft, "tick_election", lambda: any([timer(), timer()]))
+    for step in range(100):
+        if pattern == "own count":
+            raft.ticks += 1
+            timer()
+        elif pattern == "idle" and step % 2:
+            raft.tick_without_campaign()
+        else:
+            raft.tick()
+        if pattern != "inside tick":
+            timer()
+    assert raft.ticks == before + 100
