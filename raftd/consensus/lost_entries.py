@@ -355,9 +355,11 @@ class LostEntries:
         if prs.has_quorum(prs.voter_ids() - former):
             return True  # The others may have committed the lost entries, and can elect a holder.
         # The former voters refuse only a removed holder. One that stays as a learner gets votes.
-        demoted = set(prs.to_conf_state().learners_next)
-        unheard = prs.voter_ids() - self._ends.keys() - {self._context.id}
-        return bool(unheard or demoted.intersection(self.longer_logs()))
+        demoted = set(prs.to_conf_state().learners_next) - {self._context.id}
+        if not demoted <= self._ends.keys():
+            return True
+        longest = max(self._ends.values(), default=None)  # This node votes for no shorter log.
+        return any(self._ends[k] == longest for k in demoted.intersection(self.longer_logs()))
 
     def _kind_after(self, index: int) -> str:
         """Return the kind of the next unapplied membership entry; "" if there is none."""

@@ -326,6 +326,14 @@ def _unless_stuck(reports: Sequence[Report], holders: Sequence[int]) -> Iterable
             f"but the membership change in entry {min(changes)} may need other nodes: if the"
             " survivors elect no leader, follow the advice of `raftctl health`"
         )
+    for report in reports:
+        absent = {*report.voters, *report.voters_outgoing} - {one.node_id for one in reports}
+        if report.incomplete and absent:  # It may not know of the change that has dropped them.
+            yield (
+                f"but node {report.node_id} has lost the end of its log, and may wait for node"
+                f" {_ids(absent)}: if the survivors elect no leader, follow the advice of"
+                " `raftctl health`"
+            )
     # The lost entries of an only old voter may be on nodes that cannot lead.
     for report in reports:
         is_only_voter = (report.voters_outgoing or report.voters) == [report.node_id]

@@ -6,8 +6,18 @@ from raft.eraftpb import MsgAppend
 from raftd.consensus.health import why_no_leader
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from tests.simulation.operating.commands import ask
-from tests.simulation.test_combined import apart, change, cluster, done, heal, lose_sector
+from tests.simulation.test_combined import (
+    KEEP_ALL,
+    apart,
+    change,
+    cluster,
+    cut_power,
+    done,
+    heal,
+    lose_sector,
+)
 from tests.simulation.test_final_answers import withhold_commits
+from tests.simulation.test_interrupted_changes import limit_follower
 
 __all__ = ["cluster"]
 
@@ -263,6 +273,65 @@ def test_an_incomplete_voter_waits_for_a_demoted_one(cluster, informed, is_late)
     else:
         assert run.serves(20_000.0)
         assert nodes[1].raft.raft_log.match_term(*written)
+
+
+def lose_the_commit(run, voters, learners, writes):
+    """The new voters lose the commit of a Finalize, and the writes after it.
+
+    ``writes`` says how many of those each old voter has. The others have applied the Finalize.
+    """
+    nodes, old = run.world.nodes, run.world.nodes[1].raft.prs.voter_ids()
+    addrs = {k: f"host{k}" for k in voters}
+    done(run, 1, kind=Change.BEGIN, voters=voters, learners=learners, addrs=addrs)
+    leader = nodes[voters[0]]
+    run.request(1, 5.0, transfer_leader={"id": leader.id})
+    run.wait(3000.0)
+    raft, commit = leader.raft, leader.raft.maybe_commit
+    raft.maybe_commit = lambda: not raft.membership_log and commit()
+    ask(run.world, leader.id, 5.0, member_change=Change(kind=Change.FINALIZE, unsafe=True))
+    run.wait(200.0)
+    last = raft.raft_log.last_index()
+    for node_id in old:
+        limit_follower(
+            nodes[node_id].raft, last + writes.get(node_id, 0), last - (node_id in writes)
+        )
+    for node_id in voters:
+        nodes[node_id].note_end()
+    for _ in range(max(writes.values())):
+        leader.engine.call(lambda: leader.engine.raw.propose(b"", b""))
+        run.wait(50.0)
+    raft.raft_log.commit_to(last)  # The writes stay unacknowledged.
+    raft.maybe_commit = lambda: False
+    leader.engine.call(raft.bcast_append)
+    run.wait(200.0)
+    assert all((k in nodes[k].raft.prs.voter_ids()) == (k in writes) for k in old)
+    for node_id in voters:
+        cut_power(run, nodes[node_id], KEEP_ALL, torn=True)
+        assert nodes[node_id].lose_sector(run.rng)
+    for node_id in old:
+        del nodes[node_id].raft.step
+
+
+@pytest.mark.parametrize("writes", [{1: 1, 2: 2}, {1: 2, 2: 1}, {1: 1, 2: 1}])
+def test_an_incomplete_voter_waits_for_no_demoted_one_that_it_would_not_elect(cluster, writes):
+    run = cluster(4)
+    lose_the_commit(run, [5], [1], writes)
+    run.mend_all()
+    assert run.serves(20_000.0)
+
+
+@pytest.mark.parametrize("learners", [[], [3]])
+def test_incomplete_voters_wait_for_a_dead_one_only_if_it_is_demoted(cluster, learners):
+    run = cluster()
+    lose_the_commit(run, [4, 5, 6], learners, {3: 1})
+    run.kill(3)
+    run.mend_all(but=[3])
+    assert run.serves(20_000.0) == (not learners)
+    if learners:
+        problem = why_no_leader(run.world.nodes[4].engine.cluster.facts())
+        assert "the only copy may be on node 3" in problem.text
+        run.mend_all()
+        assert run.serves(20_000.0)
 
 
 @pytest.mark.parametrize("incomplete", [{3}, {2, 3}])

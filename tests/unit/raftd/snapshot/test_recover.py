@@ -148,6 +148,13 @@ def test_a_report_of_format_1_does_not_rule_out_a_promotion() -> None:
     assert not plan(old(2, 3), old(3, 3), force=True).may_lose
 
 
+def test_a_surviving_majority_is_told_that_an_incomplete_log_may_wait() -> None:
+    joint = {"voters": [4], "voters_outgoing": [1, 2, 3], "conf_unapplied": [90], "applied": 89}
+    former = [report(k, config_index=90, voters=[4], learners=[3]) for k in (1, 2)]
+    with pytest.raises(RecoveryRefused, match=r"node 4 .* may wait for node 3"):
+        plan(*former, report(4, incomplete=True, **joint))
+
+
 def test_reports_and_plans_have_formats_of_their_own() -> None:
     made = plan(report(1))
     assert (report(1).format, made.format) == (2, 1)
