@@ -39,6 +39,7 @@ class _Sample(NamedTuple):
     committed: int  # The cluster's commit index, as known to this node.
     last_index: int  # Of this node's log.
     furthest: int = 0  # The highest index that any other member has applied.
+    last_term: int = 0
 
 
 class _Report(NamedTuple):
@@ -108,8 +109,8 @@ class Sync:
         """Record the current commit index. Called at least once a second."""
         now, samples = self._context.loop.time(), self._samples
         if not samples or now - samples[-1].at >= _SAMPLE_SECONDS:
-            last_index = self._raft.raft_log.last_index()
-            samples.append(_Sample(now, self._committed(), last_index, self._furthest()))
+            last_index, term = self._raft.raft_log.last_index(), self._raft.raft_log.last_term()
+            samples.append(_Sample(now, self._committed(), last_index, self._furthest(), term))
             leads = self._raft.state is StateRole.Leader
             self._unmoved = {
                 member: _Unmoved(self._raft.term, matched, self._unmoved_since(member, now))
@@ -343,8 +344,11 @@ class Sync:
             return report.stalled_index  # This node may not have received that entry.
         if report is not None and self._raft.raft_log.last_term() != self._raft.term:
             return 0  # The leader may not have these entries, so only its report counts.
-        waited = min(self._window_start().last_index, self._raft.raft_log.last_index())
-        return committed + 1 if waited > committed else 0
+        start = self._window_start()
+        if start.last_index <= committed:
+            return 0
+        is_kept = self._raft.raft_log.match_term(start.last_index, start.last_term)
+        return committed + 1 if is_kept else 0
 
     def _lags(self, missing: Container[int]) -> Iterator[tuple[int, Lag]]:
         leads = self._raft.state is StateRole.Leader

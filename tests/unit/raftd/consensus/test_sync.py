@@ -21,6 +21,9 @@ class Bench:
         self.log = SimpleNamespace(committed=10, applied=10, last=10)
         self.log.last_index = lambda: self.log.last
         self.log.last_term = lambda: 1
+        self.log.match_term = lambda index, term: (
+            index <= self.log.last_index() and term == self.log.last_term()
+        )
         state = StateRole.Leader if leader == 1 else StateRole.Follower
         self.raft = SimpleNamespace(
             id=1,
@@ -169,6 +172,20 @@ def test_entries_of_an_earlier_term_do_not_show_that_the_leader_stalls(term, rep
         bench.now += 1
         bench.sync.heard(2, 10, reported)
     assert bench.sync.stalled_index() == stalled
+
+
+def test_a_new_entry_in_the_place_of_a_truncated_one_has_not_waited():
+    bench = Bench(leader=2)
+    bench.raft.term, bench.log.last = 2, 30
+    for _ in range(4):
+        bench.now += 1
+        bench.sync.heard(2, 10)
+    bench.log.last, bench.log.last_term = 11, lambda: 2
+    assert bench.sync.stalled_index() == 0
+    for _ in range(4):
+        bench.now += 1
+        bench.sync.heard(2, 10)
+    assert bench.sync.stalled_index() == 11
 
 
 def test_an_entry_that_waits_a_window_for_its_commit_is_noticed():
