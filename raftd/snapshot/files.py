@@ -400,7 +400,8 @@ class SnapshotStore:
     def list(self) -> list[SnapshotFile]:
         """Return the complete snapshots, newest first."""
         # An operator may have deleted a file to free space. A new one is created when needed.
-        self._files = {name: file for name, file in self._files.items() if file.path.exists()}
+        exists = os.path.exists  # That of `Path` raises on an I/O error before Python 3.14.
+        self._files = {name: file for name, file in self._files.items() if exists(file.path)}
         return sorted(
             self._files.values(),
             key=lambda file: (file.header.index, file.header.term, file.header.created_ms),

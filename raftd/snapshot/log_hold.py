@@ -40,9 +40,7 @@ class LogHold:
         self._silent_since: dict[int, float] = {}  # Infinite for a member that answers.
 
     def tick(self) -> None:
-        """Note the members that answer or catch up; the next compaction may be hours away."""
-        for to, member in self._raft.prs.iter() if self._sender.busy else ():
-            self._sender.unfinished(to, member.matched + 1)  # Releases a file that it has passed.
+        """End the silence of the members that answer; the next compaction may be hours away."""
         for to in self._silent_since:
             if (progress := self._raft.prs.get(to)) is not None and progress.recent_active:
                 self._silent_since[to] = math.inf

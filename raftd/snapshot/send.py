@@ -16,7 +16,7 @@ from raft.eraftpb import Message
 from raftd.consensus.flush import Threads
 from raftd.consensus.loop import RaftLoop
 from raftd.duties.witnesses import Witnesses
-from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore
+from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, index_of
 from raftd.transport.dial import Dialer, OnFrame
 from raftwire.errors import Code
 from raftwire.limits import SNAPSHOT_CHUNK_BYTES_MAX
@@ -263,6 +263,14 @@ class Sender:
             self._unpin(to)
             return None
         return file
+
+    def release_unneeded(self) -> None:
+        """Release the files of the members that have caught up or left."""
+        for to, snapshot_id in list(self._unfinished.items()):
+            if (progress := self._raft.prs.get(to)) is None:
+                self.forget(to)
+            elif progress.matched >= index_of(snapshot_id):
+                self._unpin(to)
 
     def forget(self, to: int) -> None:
         """Release the file and log entries kept for a member, unless a transfer is running."""

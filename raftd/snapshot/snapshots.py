@@ -217,7 +217,7 @@ class Snapshots:
             raise AdminError(
                 Code.SNAPSHOT_BUSY,
                 f"node {to} has not installed the snapshot of node {node.id}: {reason}",
-                hint="its state is unchanged; repeat the command",
+                hint="its state is unchanged; correct that, and repeat the command",
             )
         node.log.info("snapshot sent", to=to, index=file.header.index)
 
@@ -240,8 +240,9 @@ class Snapshots:
         return SnapshotSession(self._receiver, peer_id, wire)
 
     def tick(self) -> None:
-        """Note which members answer, for `needed_from`, and which have caught up."""
+        """Note which members answer, for `needed_from`, and which no longer need their files."""
         self._hold.tick()
+        self._sender.release_unneeded()
 
     def needed_from(self, near: int) -> int:
         """Return the first entry that a snapshot's receiver needs to reach ``near``; 0 if none."""

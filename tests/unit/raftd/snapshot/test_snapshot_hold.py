@@ -23,7 +23,6 @@ class Sent:
         self.files: dict[int, SnapshotFile] = {}
         self.forgotten: list[int] = []
         self.forgot_all = 0
-        self.busy = True
 
     def unfinished(self, to: int, at_least: int) -> SnapshotFile | None:
         file = self.files.get(to)
@@ -79,16 +78,21 @@ def test_the_file_of_an_interrupted_transfer_is_released_once_the_member_has_its
     asyncio.run(run())
 
 
-def test_that_file_is_released_without_a_compaction() -> None:
+def test_such_files_are_released_without_a_compaction() -> None:
     async def run() -> None:
         scene, files = Scene(), Mock()
-        files.find = {"offered": Mock(header=Mock(index=120))}.get
-        scene.hold._sender = sender = Sender(Mock(), files, Mock(), Mock(), Mock())
-        sender._unfinished[2] = "offered"
-        for matched, pinned in (119, ["offered"]), (120, []):
-            scene.at(2, matched)
-            scene.hold.tick()
-            assert list(files.pinned) == pinned
+        sender = Sender(Mock(raft=scene.raft), files, Mock(), Mock(), Mock())
+        sender._unfinished |= {2: "120-a", 3: "130-b"}
+        scene.at(2, 119)
+        scene.at(3, 0)
+        sender.release_unneeded()
+        assert (list(files.pinned), files.mock_calls) == (["120-a", "130-b"], [])
+        scene.at(2, 120)
+        sender.release_unneeded()
+        assert list(files.pinned) == ["130-b"]
+        scene.raft.prs.remove(3)
+        sender.release_unneeded()
+        assert (list(files.pinned), files.prune.call_count) == ([], 2)
 
     asyncio.run(run())
 

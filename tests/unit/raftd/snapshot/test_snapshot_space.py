@@ -1,6 +1,7 @@
 """The disk space that a receiver requires for a snapshot, and gives back."""
 
 import asyncio
+import errno
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -117,3 +118,13 @@ def test_a_staged_snapshot_that_the_core_ignores_is_deleted(tmp_path, failed):
     left = list(store.kv.scan(ColumnFamily.STATE, *keys.epoch_range(1 - applier.epoch)))
     assert bool(left) == failed
     assert snapshots.state(store, applier) == before
+
+
+def test_a_file_with_an_io_error_is_left_out_of_the_list(tmp_path, monkeypatch):
+    files = SnapshotStore(tmp_path)
+    file = snapshots.made(files, *snapshots.node())
+    assert files.list() == [file]
+    with monkeypatch.context() as patch:
+        patch.setattr("os.stat", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+        found = files.list()
+    assert found == []
