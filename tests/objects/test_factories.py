@@ -1,11 +1,15 @@
 """A default factory that uses a replicated object is not a constant, and delays no start."""
 
+import itertools
+import time
 from dataclasses import dataclass, field
+from unittest import mock
 
 import pytest
 
 import raftd
 import raftwire
+from raftd.objects.format import classes
 from raftd.objects.format.codec import own_schema
 from tests.objects.changes import factories
 
@@ -60,3 +64,14 @@ def test_a_fallback_for_an_object_that_is_not_loaded_is_no_constant(declared, tm
         limit: int = field(default_factory=configured)
 
     assert own_schema(declared["Job"]).parts["limit"].default is None
+
+
+def test_a_clock_is_not_taken_for_a_constant():
+    # On a fast host, two calls in a row often fall into one microsecond.
+    def microseconds():
+        return time.time_ns() // 1000
+
+    with mock.patch("time.time_ns", side_effect=itertools.count(step=100)):
+        assert classes._constant_of(microseconds) is classes._MISSING
+    with mock.patch("time.time_ns", return_value=7000):  # A program's tests may freeze it.
+        assert classes._constant_of(microseconds) == 7

@@ -8,6 +8,7 @@ import dataclasses
 import enum
 import inspect
 import json
+import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property
@@ -463,10 +464,17 @@ def _or_none(value: Any) -> Any:
     return None if value is _MISSING else value
 
 
+_CLOCK_READS_MAX: Final = 200
+"""Ends the wait for a clock that the program's tests have frozen."""
+
+
 def _constant_of(factory: Callable[[], Any]) -> Any:
     with suppress(Exception, ProbeRefused):  # A factory of pydantic may want the other fields.
-        first, second = run_factory(factory), run_factory(factory)
-        if first == second:  # Otherwise it is a clock or a random id, and members would differ.
+        first, began = run_factory(factory), time.time_ns()
+        for _ in range(_CLOCK_READS_MAX):  # Or `datetime.now` could give the same microsecond.
+            if time.time_ns() - began > 1000:
+                break
+        if first == run_factory(factory):  # Otherwise it is a clock or a random id.
             return first
     return _MISSING
 
