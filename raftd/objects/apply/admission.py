@@ -186,7 +186,7 @@ class _Admission(Inspection):
     def _returning(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         """Check a class or a field that no member has had for a while; its values have stayed."""
         retired = [key for key, part in schema.parts.items() if part.is_retired]
-        is_whole, has_fields = len(retired) == len(schema.parts), schema.family in schemas.RECORDS
+        is_whole, has_fields = schema.is_retired, schema.family in schemas.RECORDS
         new = [key for key in own.parts if key not in schema.parts]
         gone = [key for key in retired if key not in own.parts]
         if is_whole and has_fields:
@@ -374,9 +374,9 @@ class _Admission(Inspection):
         return next(filter(None, found), "")
 
     def _renamed_class(self, name: str, schema: Schema) -> str:
-        in_use = {key for key, part in schema.parts.items() if not part.is_retired}
-        if not in_use or schema.family == schemas.OBJECT:
+        if schema.is_retired or schema.family == schemas.OBJECT:
             return ""
+        in_use = {key for key, part in schema.parts.items() if not part.is_retired}
         own = own_schemas(self._state, self._state.declared - self._recorded.keys())
         new = [k for k in own if own[k].family != schemas.OBJECT]
         alike = [k for k in new if (own[k].family, {*own[k].parts}) == (schema.family, in_use)]

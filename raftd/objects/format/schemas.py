@@ -97,6 +97,8 @@ class Schema:
         hashing: By what sets and keys tell its instances apart: identity or value; empty: no hash.
         descriptors: The fields of a dataclass that are properties or the like when it is declared.
             They are not parts, since their own code decides which attributes are stored.
+        is_retired: No member declares the class any longer. Its parts may not show that: it may
+            have none.
         codec: Of a recorded one: `codec.text_of` and `codec.parse_text`, for the modules below it.
         cache: For values that are derived from it.
     """
@@ -106,6 +108,7 @@ class Schema:
     number: int = 0
     hashing: str = ""
     descriptors: frozenset[str] = frozenset()
+    is_retired: bool = False
     codec: Any = field(default=None, compare=False, repr=False)
     cache: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
 
@@ -135,7 +138,9 @@ class Schema:
             for part in set(self.parts.values())
         }
         parts = {name: written[part] for name, part in self.parts.items()}
-        rest = [self.hashing, *sorted(self.descriptors)] if self.hashing or self.descriptors else []
+        rest = [self.hashing, sorted(self.descriptors), self.is_retired]
+        while rest and not rest[-1]:
+            rest.pop()
         return json.dumps([self.family, self.number, parts, *rest], separators=(",", ":"))
 
     @classmethod
@@ -145,7 +150,7 @@ class Schema:
 
 
 @lru_cache(1024)
-def _parse(text: str) -> tuple[str, dict[str, Part], int, str, frozenset[str]]:
+def _parse(text: str) -> tuple[str, dict[str, Part], int, str, frozenset[str], bool]:
     """Parse a schema once, although each member announces it, and each change loads them all."""
     family, number, given, *rest = json.loads(text)
     usual = Part()
@@ -156,7 +161,8 @@ def _parse(text: str) -> tuple[str, dict[str, Part], int, str, frozenset[str]]:
         values = [json.loads(each) for each in part.values()]
         if family == FLAG and not (values and type(values[0]) is int and values[0] > 0):
             raise ValueError(text)
-    return family, parts, number, "".join(rest[:1]), frozenset(map(str, rest[1:]))
+    descriptors = frozenset(str(name) for names in rest[1:2] for name in names)
+    return family, parts, number, "".join(rest[:1]), descriptors, any(rest[2:3])
 
 
 def _part(aliases: Sequence[str] = (), **others: Any) -> Part:
@@ -203,7 +209,9 @@ def id_of(recorded: Mapping[str, Schema]) -> str:
 def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> Schema | None:
     """Return the next schema to record, given those of all members; None if there is none."""
     members = [each for at, each in enumerate(members) if each not in members[:at]]
-    if recorded is not None and members and all(each.parts == recorded.parts for each in members):
+    is_retired = not members
+    known = None if recorded is None or recorded.is_retired else recorded.parts
+    if members and all(each.parts == known for each in members):
         return None
     if recorded is None:
         # Stored values may have any part that some member has.
@@ -214,9 +222,10 @@ def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> 
         for key, part in members[0].parts.items() if members else ():
             if key not in parts and all(key in member.parts for member in members):
                 parts[key] = part._replace(is_added=True, is_implied=True, written=None)
-        if parts == recorded.parts:
+        if (parts, is_retired) == (recorded.parts, recorded.is_retired):
             return None
-        result = replace(recorded, parts=parts, number=recorded.number + 1, cache={})
+        number = recorded.number + 1
+        result = replace(recorded, parts=parts, number=number, is_retired=is_retired, cache={})
     return None if any(conflict(name, result, member) for member in members) else result
 
 

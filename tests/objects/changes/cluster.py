@@ -76,6 +76,7 @@ class Cluster:
         self.nodes = [Node(Program(source), cluster_version) for _ in range(3)]
         self.cluster_version = cluster_version
         self._log, self._results = [], []  # Commands; the digest and result of each.
+        self._newcomers = []  # The features of further members, which are down.
         self._keys = {}  # Idempotency keys, by position in the log.
         self.prepare(self.nodes[0])
 
@@ -89,6 +90,16 @@ class Cluster:
             node.program.enter()
             if command := make(node.machine.state, features.features_at(self.cluster_version)):
                 self.propose(node, command)
+
+    def admit(self, source):
+        """Add a member that announces a release; an empty disk lets it start with any."""
+        self._newcomers.append(Node(Program(source), self.cluster_version).announced)
+        self.record(self.running()[0])
+
+    def dismiss(self):
+        """Remove the members that were added."""
+        self._newcomers.clear()
+        self.record(self.running()[0])
 
     def raise_version(self, version):
         """Raise the cluster version; all members must have applied the log."""
@@ -104,7 +115,8 @@ class Cluster:
         """Propose what the leader does when the code of the members has changed."""
         node.program.enter()
         due = getattr(node.machine, "_raftd_next_command", lambda _: None)
-        while node.is_up and (command := due([each.announced for each in self.nodes])):
+        members = [*(each.announced for each in self.nodes), *self._newcomers]
+        while node.is_up and (command := due(members)):
             if not node.machine.frees_space(command):
                 raise Wrong("a full disk would refuse a command for which removals may wait")
             self.propose(node, command)

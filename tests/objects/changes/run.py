@@ -52,6 +52,10 @@ class Run:
         self._make(nodes[0])
         # All the way up, and back, and up again; in between, anything.
         for goal in (*range(1, last + 1), *range(last - 1, -1, -1), 1):
+            if chance.random() < 0.3:  # A new node tries the release first.
+                self._cluster.admit(self._sources[goal])
+                self._cluster.dismiss()
+                self._revive()
             waiting = chance.sample(nodes, 3)
             for _ in range(chance.randint(2, STEPS)):
                 if waiting and chance.random() < 0.5:
