@@ -187,6 +187,7 @@ class State(Generic[StorageT]):
         """Ticks since the start."""
         self._counted_ticks = 0  # The value of `ticks` when a timer last advanced.
         self._extra_calls = 0  # Calls of the election timer that do not count as a tick yet.
+        self._is_in_tick = False
         self.election_elapsed = 0
         """Ticks since a leader's message or a granted vote; on a leader, since its quorum check."""
         self.heartbeat_elapsed = 0

@@ -578,19 +578,19 @@ def test_a_tick_that_the_program_has_counted_is_not_counted_again(timer: str) ->
     assert raft.ticks == before + 2
 
 
-@pytest.mark.parametrize("pattern", ["inside tick", "after tick", "own count", "idle"])
+@pytest.mark.parametrize("pattern", ["inside tick", "after tick", "own count", "idle", "mixed"])
 def test_a_faster_election_timer_does_not_shorten_a_given_lease(
     monkeypatch: pytest.MonkeyPatch, pattern: str
 ) -> None:
     raft = a_member(**LEASE).raft
     timer, before = raft.tick_election, raft.ticks
     if pattern == "inside tick":
-        monkeypatch.setattr(raft, "tick_election", lambda: any([timer(), timer()]))
+        monkeypatch.setattr(raft, "tick_election", lambda: sum(timer() for _ in range(50)) > 0)
     for step in range(100):
         if pattern == "own count":
             raft.ticks += 1
             timer()
-        elif pattern == "idle" and step % 2:
+        elif pattern == "idle" or (pattern == "mixed" and step % 2):
             raft.tick_without_campaign()
         else:
             raft.tick()
