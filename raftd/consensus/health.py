@@ -444,11 +444,12 @@ def _waits_for_all_voters(facts: Facts) -> Problem | None:
     incomplete = set(facts.incomplete)
     connected = member_ids(facts.config) - facts.missing.keys()  # A forced Begin names others too.
     # An incomplete log also waits for the other half of a joint configuration, except in an abort.
-    others = [k for half, up in _majorities(facts) for k in half if k not in up]
+    may_abort = facts.rolling_back or can_roll_back(facts)
+    others = [k for half, up in _majorities(facts) for k in half if k not in up and not may_abort]
     for voters, up in _majorities(facts):
         absent = [voter for voter in voters if voter not in up]
         absent = absent or [k for k in facts.lost_voters if len(voters) == 1 or k not in connected]
-        absent = absent or ([] if can_roll_back(facts) else others)
+        absent = absent or others
         if absent and len({*up} - incomplete) < majority(len(voters)):
             restricted = [voter for voter in up if voter in incomplete]
             return election_waits(restricted, absent)

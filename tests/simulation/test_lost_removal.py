@@ -313,9 +313,27 @@ def lose_the_commit(run, voters, learners, writes):
 
 
 @pytest.mark.parametrize("writes", [{1: 1, 2: 2}, {1: 2, 2: 1}, {1: 1, 2: 1}])
-def test_an_incomplete_voter_waits_for_no_demoted_one_that_it_would_not_elect(cluster, writes):
+@pytest.mark.parametrize("down", [[], [2]])
+def test_a_removed_voter_that_cannot_be_elected_does_not_block_a_demoted_one(cluster, writes, down):
     run = cluster(4)
     lose_the_commit(run, [5], [1], writes)
+    nodes = run.world.nodes
+    log = nodes[1].raft.raft_log
+    written = log.last_index(), log.last_term()
+    for node_id in down:
+        run.kill(node_id)
+    run.mend_all(but=down)
+    assert run.serves(20_000.0)
+    assert nodes[5].raft.raft_log.match_term(*written)
+
+
+@pytest.mark.parametrize("writes", [{1: 1, 2: 2}, {1: 2, 2: 1}])
+@pytest.mark.parametrize("torn", [[1], [3], [1, 2], [3, 4], [1, 2, 3, 4]])
+def test_leaving_voters_with_incomplete_logs_do_not_stop_a_demotion(cluster, writes, torn):
+    run = cluster(4)
+    lose_the_commit(run, [5], [1], writes)
+    for node_id in torn:
+        cut_power(run, run.world.nodes[node_id], KEEP_ALL, torn=True)
     run.mend_all()
     assert run.serves(20_000.0)
 

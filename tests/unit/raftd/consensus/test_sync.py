@@ -8,7 +8,7 @@ from raft import Config, MemStorage, Progress, ProgressState, RawNode, StateRole
 from raft.eraftpb import ConfState
 from raftd.consensus.causes import write_refusal
 from raftd.consensus.facts import Facts, MemberStatus
-from raftd.consensus.health import judge
+from raftd.consensus.health import judge, why_no_leader
 from raftd.consensus.sync import Lag, Sync
 
 
@@ -241,3 +241,19 @@ def test_only_members_in_sync_count(changes, state, tolerance, cause):
     found = judge(Facts(**(given | changes)))
     first = found.reasons[0].cause if found.reasons else None
     assert (found.state, found.tolerance, first) == (state, tolerance, cause)
+
+
+@pytest.mark.parametrize("rolling_back", [False, True])
+def test_incomplete_old_voters_await_a_new_one_except_in_an_abort(rolling_back):
+    config = ConfState(voters=[4, 5, 6], voters_outgoing=[1, 2, 3])
+    facts = Facts(
+        1,
+        3,
+        MemberStatus.MEMBER,
+        config,
+        missing={6: "down"},
+        incomplete=[1, 2, 3],
+        finalizing=set() if rolling_back else {1, 2, 3},
+        rolling_back=rolling_back,
+    )
+    assert ("only copy may be on node 6" in why_no_leader(facts).text) != rolling_back
