@@ -141,6 +141,15 @@ def index_of(snapshot_id: str) -> int:
     return int(snapshot_id.partition("-")[0])
 
 
+def _is_gone(path: Path) -> bool:
+    """Return whether a file was deleted. Any other error is left to the code that opens it."""
+    try:
+        path.stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False
+
+
 class PartialFile:
     """A snapshot file that is being written, under a temporary name."""
 
@@ -400,8 +409,7 @@ class SnapshotStore:
     def list(self) -> list[SnapshotFile]:
         """Return the complete snapshots, newest first."""
         # An operator may have deleted a file to free space. A new one is created when needed.
-        exists = os.path.exists  # That of `Path` raises on an I/O error before Python 3.14.
-        self._files = {name: file for name, file in self._files.items() if exists(file.path)}
+        self._files = {name: file for name, file in self._files.items() if not _is_gone(file.path)}
         return sorted(
             self._files.values(),
             key=lambda file: (file.header.index, file.header.term, file.header.created_ms),

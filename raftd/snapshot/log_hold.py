@@ -40,10 +40,19 @@ class LogHold:
         self._silent_since: dict[int, float] = {}  # Infinite for a member that answers.
 
     def tick(self) -> None:
-        """End the silence of the members that answer; the next compaction may be hours away."""
-        for to in self._silent_since:
-            if (progress := self._raft.prs.get(to)) is not None and progress.recent_active:
+        """Note who answers, and release the others' files; a compaction may be hours away."""
+        for to, progress in self._raft.prs.iter():
+            if progress.recent_active:
                 self._silent_since[to] = math.inf
+            elif self._sender.keeps_file(to) and self._has_gone_silent(to, progress):
+                self._sender.forget(to)
+
+    def _has_gone_silent(self, to: int, progress: Progress) -> bool:
+        """Silence counts from when it is first seen: the last call may be hours ago."""
+        now = self._now()
+        since = min(now, self._silent_since.get(to, now))
+        self._silent_since[to] = math.inf if progress.recent_active else since
+        return now - self._silent_since[to] > SILENCE_SECONDS
 
     def needed_from(self, first_index: int, near: int) -> int:
         """Return the first index that must be kept, or 0 if there is no such limit.
@@ -66,14 +75,10 @@ class LogHold:
 
     def _snapshot_indexes(self, first_index: int, near: int) -> Iterator[int]:
         """Yield, for each member that needs a snapshot, the last index it will then have."""
-        now = self._now()
         for to, progress in self._raft.prs.iter():
             if to == self._raft.id:
                 continue
-            # Silence counts from when it is first seen: the last call may be hours ago.
-            since = min(now, self._silent_since.get(to, now))
-            self._silent_since[to] = math.inf if progress.recent_active else since
-            if now - self._silent_since[to] > SILENCE_SECONDS:
+            if self._has_gone_silent(to, progress):
                 self._sender.forget(to)
                 continue
             index = self._index_after_snapshot(to, progress, first_index, near)

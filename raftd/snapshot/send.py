@@ -264,6 +264,10 @@ class Sender:
             return None
         return file
 
+    def keeps_file(self, to: int) -> bool:
+        """Return whether the file of an unfinished transfer is kept for a member."""
+        return to in self._unfinished
+
     def release_unneeded(self) -> None:
         """Release the files of the members that have caught up or left."""
         for to, snapshot_id in list(self._unfinished.items()):

@@ -28,6 +28,9 @@ class Sent:
         file = self.files.get(to)
         return file if file and file.header.index >= at_least else None
 
+    def keeps_file(self, to: int) -> bool:
+        return to in self.files
+
     def forget(self, to: int) -> None:
         self.forgotten.append(to)
 
@@ -179,3 +182,12 @@ def test_an_answer_between_two_compactions_ends_the_silence() -> None:
     scene.hold.tick()
     scene.at(2, 0, heard=False)
     assert scene.needed() == 151
+
+
+def test_the_file_of_a_silent_member_is_released_without_a_compaction() -> None:
+    scene = Scene()
+    scene.sent.files = {2: Mock(), 3: Mock()}
+    scene.at(2, 0, heard=False)
+    for scene.now, forgotten in (0, []), (SILENCE_SECONDS, []), (SILENCE_SECONDS + 1, [2]):
+        scene.hold.tick()
+        assert scene.sent.forgotten == forgotten

@@ -120,11 +120,13 @@ def test_a_staged_snapshot_that_the_core_ignores_is_deleted(tmp_path, failed):
     assert snapshots.state(store, applier) == before
 
 
-def test_a_file_with_an_io_error_is_left_out_of_the_list(tmp_path, monkeypatch):
+def test_a_file_with_an_io_error_stays_in_the_list(tmp_path, monkeypatch):
     files = SnapshotStore(tmp_path)
     file = snapshots.made(files, *snapshots.node())
     assert files.list() == [file]
     with monkeypatch.context() as patch:
         patch.setattr("os.stat", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
         found = files.list()
-    assert found == []
+    assert found == [file]
+    file.path.unlink()
+    assert files.list() == []
