@@ -51,7 +51,24 @@ class MemberCode:
         self._latest: dict[int, Features] = {}
         self._latest_term = -1
         self._inherited: set[int] = set()  # The nodes whose announcements are from before it.
-        self.own = self._own_features()
+        self._own = self._own_features()
+        self._until_data = None if applier.index else self._without_data()
+
+    @property
+    def own(self) -> Features:
+        """The features that this node announces."""
+        # It fails if its code does not fit its first snapshot.
+        if self._until_data is not None and self._applier.index and not self._node.failed:
+            self._until_data = None
+        return self._own if self._until_data is None else self._until_data
+
+    def _without_data(self) -> Features:
+        hosted, none = self._applier.named, frozenset[str]()
+        features = {
+            name: own | getattr(hosted(name).machine, "_raftd_without_data", none)
+            for name, own in self._own.items()
+        }
+        return features_of(machines_of(features))
 
     @property
     def entry_bytes_max(self) -> int:

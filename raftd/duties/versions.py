@@ -58,8 +58,8 @@ class Versions:
         lacking = {
             k: what for k, what in self.checks.recently_lacked().items() if k in self.code.members()
         }
-        if self._announces != (mine.allowed, lacking):
-            self._announces = mine.allowed, lacking
+        if self._announces != (mine.allowed, lacking, mine.features):
+            self._announces = mine.allowed, lacking, mine.features
             self._support = Support(
                 version=mine.software,
                 cluster_version_max=mine.supported,
@@ -107,6 +107,8 @@ class Versions:
             return False
         if node.loop.time() >= (give_up := self._record_deadline.get(node, _RECORD_ELECTIONS)):
             return False
+        if node.cluster.reports is not None:  # Its features change with its first snapshot.
+            node.cluster.reports.report_soon()
         await node.until(
             lambda: node.failed or node.cluster.outside or is_recorded(), min(deadline, give_up)
         )

@@ -1,6 +1,7 @@
 """Nodes whose code differs: schemas in the log, refusals at the start, health and previews."""
 
 import collections
+import contextlib
 import dataclasses
 import enum
 
@@ -251,3 +252,32 @@ def test_so_are_they_if_it_has_delayed_a_later_schema(start, monkeypatch):
     member = cluster[1]._raftd.state.link.access.running()
     member.loop.call_soon_threadsafe(member.versions._propose_due)
     cluster.wait_for(lambda: job(3) in cluster[1])
+
+
+@pytest.mark.parametrize("name", ["Task", "Extra"])
+def test_the_classes_of_a_new_node_are_recorded_only_once_it_has_the_data(start, short_dir, name):
+    job = declare(("retries", int, 3))
+    jobs, address = raftd.ReplicatedSet(), f"127.0.0.1:{free_port()}"
+    cluster = start(objects={"jobs": lambda: jobs})
+    voter = cluster.node(1)
+    jobs.add(job(4))
+    if name == "Task":  # An undeclared rename.
+        classes.BY_NAME.clear()
+    raftd.storable(dataclasses.make_dataclass(name, [("retries", int, 3)], frozen=True))
+    options = {"listen": address, "data_dir": short_dir / "2", "fsync": "unsafe-never"}
+    own = {"jobs": raftd.ReplicatedSet()}
+    new = raftd.BlockingNode(
+        2, join=[cluster.peers[1]], objects=own, state_machine="log", **options
+    )
+    with contextlib.suppress(raftd.CannotApply), new:
+        voter.client.member_add_learner(2, address)
+        if name == "Task":
+            wait_for("the refusal", lambda: "name='Job'" in str(new.failure))
+        else:
+            new.ready()
+            wait_for("the schema", lambda: name in jobs._raftd.state.schemas)
+    voter.read_barrier()
+    assert ("Task" in jobs._raftd.state.schemas, "Job" in jobs._raftd.state.schemas) == (
+        False,
+        True,
+    )

@@ -14,12 +14,32 @@ def test_an_undeclared_rename_is_refused(shape, history):
     renames.replace(shape, history)
 
 
-def test_a_class_that_replaces_an_unused_one_is_recorded_once_all_members_have_it():
+@pytest.mark.parametrize("history", renames.NEWCOMERS)
+@pytest.mark.parametrize("what", renames.RETURNS)
+def test_a_return_that_cannot_read_its_values_is_refused(what, history):
+    renames.bring_back(what, history)
+
+
+def test_a_class_that_replaces_an_unused_one_is_recorded_from_the_first_member():
     source = "import enum, raftd\nRoot = raftd.ReplicatedSet\nraftd.storable(enum.Enum({!r}, {!r}))"
     cluster = Cluster(source.format("Old", "A"))
     for node in cluster.nodes:
-        assert "New" not in node.machine.state.schemas
         node.start(Program(source.format("New", "B")), node.checkpoint())
         cluster.prepare(node)
-    recorded = node.machine.state.schemas
-    assert (recorded["Old"].is_retired, recorded["New"].is_retired) == (True, False)
+        recorded = node.machine.state.schemas
+        assert not recorded["New"].is_retired
+        assert recorded["Old"].is_retired == (node is cluster.nodes[-1])
+
+
+def test_a_member_without_data_holds_up_only_a_schema_that_it_could_not_follow():
+    source = (
+        "import dataclasses, raftd\nRoot = raftd.ReplicatedSet\n"
+        "@raftd.storable\n@dataclasses.dataclass\nclass Job: a: int = 1; {}"
+    )
+    for theirs, is_recorded in ("", True), ("c: int = 3", False):
+        cluster = Cluster(source.format(""))
+        cluster.admit(source.format(theirs))
+        for node in cluster.nodes:
+            node.start(Program(source.format("b: int = 2")), node.checkpoint())
+            cluster.prepare(node)
+        assert ("b" in node.machine.state.schemas["Job"].parts) == is_recorded

@@ -377,7 +377,8 @@ class _Admission(Inspection):
         if schema.is_retired or schema.family == schemas.OBJECT:
             return ""
         in_use = {key for key, part in schema.parts.items() if not part.is_retired}
-        own = own_schemas(self._state, self._state.declared - self._recorded.keys())
+        present = {key for key, each in self._recorded.items() if not each.is_retired}
+        own = own_schemas(self._state, self._state.declared - present)
         new = [k for k in own if own[k].family != schemas.OBJECT]
         alike = [k for k in new if (own[k].family, {*own[k].parts}) == (schema.family, in_use)]
         # It may have changed as well, and the first method to use a value would stop all members.

@@ -96,6 +96,9 @@ class ObjectMachine(StateMachine):
         initial_command: The command for those values that this node is proposing.
     """
 
+    _raftd_without_data: Final = frozenset({recording.WITHOUT_DATA})
+    """Further features of a node that has no data yet."""
+
     def __init__(self, state: State) -> None:
         self.state = state
         self.name = name_of(state.objects[""])

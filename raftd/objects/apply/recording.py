@@ -8,7 +8,7 @@ the new keys, since a member may lack the code to make them.
 import json
 import re
 import threading
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
 from itertools import pairwise, permutations
@@ -50,6 +50,12 @@ _ENVELOPE_BYTES: Final = 40
 
 WITHHELD: Final = schemas.FEATURE_PREFIX + "withheld"
 """The feature of a member whose schemas are too large to announce."""
+
+WITHOUT_DATA: Final = schemas.FEATURE_PREFIX + "untried"
+"""The feature of a new node until it has loaded the data, which may still refuse its classes.
+
+They are not recorded meanwhile: the other members would then accept that release too.
+"""
 
 _RAISE_LIMIT: Final = "raise max_entry_bytes, and max_pending_bytes if it is lower, on every member"
 
@@ -172,15 +178,16 @@ def next_command(
     """Return the next command that records what all members have; None if that is done."""
     if any(WITHHELD in member for member in members):
         return None  # Its classes might not fit those of the others.
-    each = [announced(member) for member in members]
-    changed, waiting = [], _possible_renames(each, state.schemas.keys())
-    for name, having in sorted(candidates(each, state.schemas).items()):
-        if name in waiting:
-            continue
+    each = [announced(member) for member in members if WITHOUT_DATA not in member]
+    untried = [announced(member) for member in members if WITHOUT_DATA in member]
+    changed = []
+    for name, having in sorted(candidates(each, state.schemas).items()) if each else ():
         if (schema := schemas.successor(name, state.schemas.get(name), having)) is None:
             if name not in state.schemas:
                 conflicts = (schemas.conflict(name, *pair) for pair in permutations(having, 2))
                 _warn_of_conflict(name, next(filter(None, conflicts), "give all the same class"))
+            continue
+        if any(name in own and schemas.conflict(name, schema, own[name]) for own in untried):
             continue
         if name not in state.schemas and (key := _lost_default(state, name, schema)):
             _warn_of_default(name, key)
@@ -191,19 +198,6 @@ def next_command(
     # Large enums come last, because calls are less likely to wait for them.
     changed.sort(key=lambda pair: len(pair[1]))
     return record_command(schemas=dict(next(chunks(changed, entry_bytes)))) if changed else None
-
-
-def _possible_renames(members: Sequence[Mapping[str, Schema]], recorded: Set[str]) -> set[str]:
-    """Return the new classes that only members have which lack a class of the others.
-
-    A starting member notices an undeclared rename only while the new name is not recorded, and a
-    node without data has announced its classes unchecked.
-    """
-    names = [{k for k in member if not k.startswith(OBJECT_PREFIX)} for member in members]
-    declared = set().union(*names)
-    in_use = declared & recorded
-    vouched = set().union(*(own for own in names if in_use <= own))
-    return {k for k in declared - in_use - vouched if not all(k in own for own in names)}
 
 
 def _lost_default(state: State, name: str, schema: Schema) -> str:

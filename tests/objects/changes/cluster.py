@@ -92,8 +92,9 @@ class Cluster:
                 self.propose(node, command)
 
     def admit(self, source):
-        """Add a member that announces a release; an empty disk lets it start with any."""
-        self._newcomers.append(Node(Program(source), self.cluster_version).announced)
+        """Add a member that announces a release, and has not got the data yet."""
+        node = Node(Program(source), self.cluster_version)
+        self._newcomers.append(node.announced | getattr(node.machine, "_raftd_without_data", set()))
         self.record(self.running()[0])
 
     def dismiss(self):

@@ -1,9 +1,11 @@
 """A class with a stored value is replaced by another, without a declaration of the rename.
 
 The oracle: that release is refused, whatever the class holds and whichever members have come and
-gone. Once no member has the class, any other may be added.
+gone. Once no member has the class, any other may be added. A class or a field that returns and
+cannot read its former values is refused in the same way.
 """
 
+from contextlib import suppress
 from itertools import product
 
 from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Refused, Wrong
@@ -27,7 +29,14 @@ SHAPES = {  # The releases of each class before it is replaced.
     "an enum": ["NAME = raftd.storable(enum.Enum('NAME', 'A'))\ndef build(): return NAME.A"],
     "hooks": ["class NAME(list): pass\nbuild = raftd.storable(NAME, encode=list, decode=NAME)"],
 }
-HISTORIES = "no other member", "a newcomer stays", "a newcomer has left", "removed", "returned"
+HISTORIES = (
+    "no other member",
+    "a newcomer stays",
+    "a newcomer has left",
+    "removed",
+    "returned",
+    "a canary",
+)
 
 
 def _deploy(cluster, source):
@@ -48,6 +57,10 @@ def replace(shape, history):
         _deploy(cluster, _SOURCE.format(""))
     if history == "returned":
         _deploy(cluster, releases[-1])
+    if history == "a canary":  # A release with both classes is tried, and rolled back.
+        for source in _SOURCE.format(SHAPES[shape][-1].replace("NAME", "New")) + releases[-1], None:
+            node.start(Program(source or releases[-1]), node.checkpoint())
+            cluster.prepare(node)
     if "newcomer" in history:
         cluster.admit(renamed)
     if "has left" in history:
@@ -62,7 +75,38 @@ def replace(shape, history):
             raise Wrong("the first method to use the stored value would stop all members")
 
 
+_COUPON = _DATACLASS.replace("NAME", "Coupon")
+_LEVEL = "Level = raftd.storable(enum.Enum('Level', %r))\ndef build(): return Level(1)\n"
+_HOLDER = _LEVEL % "A" + _COUPON % "level: object = None" + "\ndef build(): return Coupon(Level.A)"
+
+RETURNS = {  # A release that stores a value, the next one, and one that could not read the value.
+    "a class": (_COUPON % "amount: int = 1", "", _COUPON % "cents: int = 1"),
+    "an enum": (_LEVEL % "GOLD NONE", "", _LEVEL % "PREMIUM NONE"),
+    "a field": (_HOLDER, _COUPON % "pass", _COUPON % "level: object = None"),
+}
+NEWCOMERS = HISTORIES[:3]
+
+
+def bring_back(what, history):
+    first, second, third = map(_SOURCE.format, RETURNS[what])
+    cluster = Cluster(first)
+    node = cluster.nodes[0]
+    cluster.call(node, "make")
+    if what == "a field":  # The class of its value goes a release later.
+        _deploy(cluster, _SOURCE.format(_LEVEL % "A" + RETURNS[what][1]))
+    _deploy(cluster, second)
+    if "newcomer" in history:
+        cluster.admit(third)
+    if "has left" in history:
+        cluster.dismiss()
+    with suppress(Refused):
+        node.start(Program(third), node.checkpoint())
+        raise Wrong("the stored value has lost its meaning")
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for case in product(SHAPES, HISTORIES) if CLUSTER_VERSION >= 4 else ():
         yield f"an undeclared rename: {', '.join(case)}.", replace, case
+    for case in product(RETURNS, NEWCOMERS) if CLUSTER_VERSION >= 4 else ():
+        yield f"an unreadable return: {', '.join(case)}.", bring_back, case
