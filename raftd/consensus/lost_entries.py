@@ -338,44 +338,29 @@ class LostEntries:
         They do not campaign, and their votes name no commit. They also refuse the connections of a
         removed voter, whose longer log could then block the election for good.
         """
-        former = self._former_voters()
-        if former and (self._enough is None or not self._may_regain_entries(former)):
-            term, index = self._cluster.sync.own_finalize()
-            self._raft.maybe_commit_by_vote(Message(commit=index, commit_term=term))
-            self._context.schedule()
-
-    def _former_voters(self) -> Set[int]:
-        """Return the leaving voters that have applied a Finalize which is not committed here."""
-        log, sync = self._raft.raft_log, self._cluster.sync
-        _, index = sync.own_finalize()
-        if index <= log.committed or not (former := sync.former_voters(index)):
-            return set()
+        raft, sync = self._raft, self._cluster.sync
+        term, index = sync.own_finalize()
+        if index <= raft.raft_log.committed or not (former := sync.former_voters(index)):
+            return
+        if self._enough is not None and self._may_regain_entries(former.keys()):
+            return
         latest = _Place(*max(former.values()))
-        return former.keys() if log.match_term(latest.number, latest.term) else set()
-
-    def _unelectable(self, former: Set[int]) -> Set[int]:
-        """Return the removed voters that need the vote of a former one, which refuses them."""
-        prs = self._raft.prs
-        if not former or prs.has_quorum(prs.voter_ids() - former):
-            return set()
-        state = prs.to_conf_state()
-        return set(state.voters_outgoing).difference(state.voters, state.learners_next, former)
+        if raft.raft_log.match_term(latest.number, latest.term):
+            raft.maybe_commit_by_vote(Message(commit=index, commit_term=term))
+            self._context.schedule()
 
     def _may_regain_entries(self, former: Set[int]) -> bool:
         """Return whether a leaving voter may still bring back what this incomplete log has lost."""
-        prs, ends = self._raft.prs, self._ends
+        prs = self._raft.prs
         if prs.has_quorum(prs.voter_ids() - former):
             return True  # The others may have committed the lost entries, and can elect a holder.
+        # The former voters refuse only a removed holder. One that stays as a learner gets votes.
         demoted = set(prs.to_conf_state().learners_next) - {self._context.id}
-        if not demoted <= ends.keys():
+        if not demoted <= self._ends.keys():
             return True
-        voters, unelectable = prs.voter_ids() & ends.keys(), self._unelectable(former)
-        for holder in demoted.intersection(self.longer_logs()):
-            # An incomplete one does not even vote for itself while any voter has a longer log.
-            rivals = voters if holder in self._cluster.incomplete else voters - unelectable
-            if all(ends[rival] <= ends[holder] for rival in rivals):
-                return True
-        return False
+        # Voters with incomplete logs, and those of 0.3.0, vote for no shorter one than this.
+        longest = max((self._ends[k] for k in prs.voter_ids() & self._ends.keys()), default=None)
+        return any(self._ends[k] == longest for k in demoted.intersection(self.longer_logs()))
 
     def _kind_after(self, index: int) -> str:
         """Return the kind of the next unapplied membership entry; "" if there is none."""
@@ -544,7 +529,7 @@ class LostEntries:
             voters = self._possible_holders(end.term)
         if (growth := self._lost_growth()) and end < growth:  # The candidate lacks it too.
             voters = voters.union(self._lost_voters())
-        others = voters - {candidate, self._context.id} - self._unelectable(self._former_voters())
+        others = voters - {candidate, self._context.id}
         return all(voter in self._ends and self._ends[voter] <= end for voter in others)
 
     def _admits_from_leader(self, message: Message) -> bool:

@@ -275,7 +275,7 @@ def test_an_incomplete_voter_waits_for_a_demoted_one(cluster, informed, is_late)
         assert nodes[1].raft.raft_log.match_term(*written)
 
 
-def lose_the_commit(run, voters, learners, writes):
+def lose_the_commit(run, voters, learners, writes, without_finalize=()):
     """The new voters lose the commit of a Finalize, and the writes after it.
 
     ``writes`` says how many of those each old voter has. The others have applied the Finalize.
@@ -288,6 +288,8 @@ def lose_the_commit(run, voters, learners, writes):
     run.wait(3000.0)
     raft, commit = leader.raft, leader.raft.maybe_commit
     raft.maybe_commit = lambda: not raft.membership_log and commit()
+    for node_id in without_finalize:
+        nodes[node_id].note_end()
     ask(run.world, leader.id, 5.0, member_change=Change(kind=Change.FINALIZE, unsafe=True))
     run.wait(200.0)
     last = raft.raft_log.last_index()
@@ -295,7 +297,7 @@ def lose_the_commit(run, voters, learners, writes):
         limit_follower(
             nodes[node_id].raft, last + writes.get(node_id, 0), last - (node_id in writes)
         )
-    for node_id in voters:
+    for node_id in {*voters} - {*without_finalize}:
         nodes[node_id].note_end()
     for _ in range(max(writes.values())):
         leader.engine.call(lambda: leader.engine.raw.propose(b"", b""))
@@ -313,18 +315,16 @@ def lose_the_commit(run, voters, learners, writes):
 
 
 @pytest.mark.parametrize("writes", [{1: 1, 2: 2}, {1: 2, 2: 1}, {1: 1, 2: 1}])
-@pytest.mark.parametrize("down", [[], [2]])
-def test_a_removed_voter_that_cannot_be_elected_does_not_block_a_demoted_one(cluster, writes, down):
+@pytest.mark.parametrize("lost", [[], [6]])
+def test_incomplete_voters_wait_for_no_demoted_one_that_they_would_not_elect(cluster, writes, lost):
     run = cluster(4)
-    lose_the_commit(run, [5], [1], writes)
+    lose_the_commit(run, [5, 6], [1], writes, without_finalize=lost)
     nodes = run.world.nodes
     log = nodes[1].raft.raft_log
     written = log.last_index(), log.last_term()
-    for node_id in down:
-        run.kill(node_id)
-    run.mend_all(but=down)
+    run.mend_all()
     assert run.serves(20_000.0)
-    assert nodes[5].raft.raft_log.match_term(*written)
+    assert writes[2] > writes[1] or nodes[5].raft.raft_log.match_term(*written)
 
 
 @pytest.mark.parametrize("writes", [{1: 1, 2: 2}, {1: 2, 2: 1}])
