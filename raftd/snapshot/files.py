@@ -141,12 +141,16 @@ def index_of(snapshot_id: str) -> int:
     return int(snapshot_id.partition("-")[0])
 
 
+_FILE_ERRORS: Final = {"ENOENT", "EACCES", "EPERM", "EIO", "ELOOP", "ESTALE", "EUCLEAN", "EBADMSG"}
+"""Errors of one file. The last two stand for a corrupt inode, and not every system has them."""
+
+
 def _is_gone(path: Path) -> bool:
     """Return whether a file was deleted. Any other error is left to the code that opens it."""
     try:
         path.stat()
     except OSError as error:
-        return isinstance(error, FileNotFoundError | NotADirectoryError)
+        return error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
     return False
 
 
@@ -388,7 +392,7 @@ class SnapshotStore:
 
     def _remove_if_inaccessible(self, file: SnapshotFile, error: OSError) -> bool:
         """Delete a snapshot if a new file may cure the error; return whether it may."""
-        if error.errno not in (errno.ENOENT, errno.EACCES, errno.EPERM, errno.EIO):
+        if errno.errorcode.get(error.errno or 0) not in _FILE_ERRORS:
             return False
         self.discard(file)
         return True

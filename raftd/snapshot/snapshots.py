@@ -178,7 +178,7 @@ class Snapshots:
             await self._node.until(is_compared, deadline)
             # Comparisons say nothing about a former state. A failed switch leaves the old index.
             since = min(self._witnesses.standing.copied_at, self._applier.index)
-            if file.header.index >= since and file.path.exists():
+            if file.header.index >= since and self.files.find(file.id):
                 return file
             file = await self.fresh()
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import errno
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
@@ -120,13 +120,30 @@ def test_a_staged_snapshot_that_the_core_ignores_is_deleted(tmp_path, failed):
     assert snapshots.state(store, applier) == before
 
 
-def test_a_file_with_an_io_error_stays_in_the_list(tmp_path, monkeypatch):
+def test_a_file_with_an_io_error_stays_in_the_list(tmp_path):
     files = SnapshotStore(tmp_path)
     file = snapshots.made(files, *snapshots.node())
     assert files.list() == [file]
-    with monkeypatch.context() as patch:
-        patch.setattr("os.stat", Mock(side_effect=OSError(errno.EIO, "Input/output error")))
+    with patch("os.stat", side_effect=OSError(errno.EIO, "Input/output error")):
         found = files.list()
     assert found == [file]
     file.path.unlink()
+    assert files.list() == []
+
+
+@pytest.mark.parametrize(("number", "stays"), [(errno.EBADMSG, False), (errno.EMFILE, True)])
+def test_a_file_that_cannot_be_opened_is_replaced_if_it_is_the_cause(tmp_path, number, stays):
+    files = SnapshotStore(tmp_path)
+    file = snapshots.made(files, *snapshots.node())
+    failing = patch("raftd.snapshot.files.open_file", side_effect=OSError(number, "failed"))
+    with failing, pytest.raises(OSError, match="failed"), files.open(file):
+        pass
+    assert files.list() == [file] * stays
+
+
+def test_a_loop_of_links_counts_as_a_deleted_file(tmp_path):
+    files = SnapshotStore(tmp_path)
+    file = snapshots.made(files, *snapshots.node())
+    file.path.unlink()
+    file.path.symlink_to(file.path.name)
     assert files.list() == []
