@@ -31,15 +31,15 @@ def test_a_class_that_replaces_an_unused_one_is_recorded_from_the_first_member()
         assert recorded["Old"].is_retired == (node is cluster.nodes[-1])
 
 
-def test_a_member_without_data_holds_up_only_a_schema_that_it_could_not_follow():
-    source = (
-        "import dataclasses, raftd\nRoot = raftd.ReplicatedSet\n"
-        "@raftd.storable\n@dataclasses.dataclass\nclass Job: a: int = 1; {}"
-    )
-    for theirs, is_recorded in ("", True), ("c: int = 3", False):
-        cluster = Cluster(source.format(""))
-        cluster.admit(source.format(theirs))
-        for node in cluster.nodes:
-            node.start(Program(source.format("b: int = 2")), node.checkpoint())
-            cluster.prepare(node)
-        assert ("b" in node.machine.state.schemas["Job"].parts) == is_recorded
+@pytest.mark.parametrize("first", ["", "a: int = 1"])
+def test_a_member_without_data_holds_up_no_schema(first):
+    def source(fields):
+        job = f"@raftd.storable\n@dataclasses.dataclass\nclass Job: {fields}" if fields else ""
+        return f"import dataclasses, raftd\nRoot = raftd.ReplicatedSet\n{job}"
+
+    cluster = Cluster(source(first))
+    cluster.admit(source("a: int = 1; c: int = 3"))
+    for node in cluster.nodes:
+        node.start(Program(source("a: int = 1; b: int = 2")), node.checkpoint())
+        cluster.prepare(node)
+    assert list(node.machine.state.schemas["Job"].parts) == ["a", "b"]

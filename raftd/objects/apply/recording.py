@@ -54,7 +54,8 @@ WITHHELD: Final = schemas.FEATURE_PREFIX + "withheld"
 WITHOUT_DATA: Final = schemas.FEATURE_PREFIX + "untried"
 """The feature of a new node until it has loaded the data, which may still refuse its classes.
 
-They are not recorded meanwhile: the other members would then accept that release too.
+They are not recorded meanwhile: the other members would then accept that release too. Nor do they
+hold up a schema, since a refused node may stay a member for long.
 """
 
 _RAISE_LIMIT: Final = "raise max_entry_bytes, and max_pending_bytes if it is lower, on every member"
@@ -179,15 +180,12 @@ def next_command(
     if any(WITHHELD in member for member in members):
         return None  # Its classes might not fit those of the others.
     each = [announced(member) for member in members if WITHOUT_DATA not in member]
-    untried = [announced(member) for member in members if WITHOUT_DATA in member]
     changed = []
     for name, having in sorted(candidates(each, state.schemas).items()) if each else ():
         if (schema := schemas.successor(name, state.schemas.get(name), having)) is None:
             if name not in state.schemas:
                 conflicts = (schemas.conflict(name, *pair) for pair in permutations(having, 2))
                 _warn_of_conflict(name, next(filter(None, conflicts), "give all the same class"))
-            continue
-        if any(name in own and schemas.conflict(name, schema, own[name]) for own in untried):
             continue
         if name not in state.schemas and (key := _lost_default(state, name, schema)):
             _warn_of_default(name, key)
@@ -295,7 +293,7 @@ def _schemas_in(command: Command) -> dict[str, Schema]:
 
 def lacks(command: Command, member: Features) -> str:
     """Return what keeps a member from following the schemas of a command; empty if nothing."""
-    own = announced(member)
+    own = {} if WITHOUT_DATA in member else announced(member)
     for name, schema in _schemas_in(command).items():
         if name in own and (why := schemas.conflict(name, schema, own[name])):
             return f"the schema: {why}"

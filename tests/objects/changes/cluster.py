@@ -148,9 +148,9 @@ class Cluster:
         return outcome(result, node.machine.state.schemas)
 
     def propose(self, node, command, key=b""):
-        for other in self.nodes:
+        for other in *(each.announced for each in self.nodes), *self._newcomers:
             try:
-                lacking = node.machine.lacks(command, other.announced)
+                lacking = node.machine.lacks(command, other)
             except ValueError:
                 break
             if lacking:
