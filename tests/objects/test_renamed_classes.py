@@ -43,3 +43,18 @@ def test_a_member_without_data_holds_up_no_schema(first):
         node.start(Program(source("a: int = 1; b: int = 2")), node.checkpoint())
         cluster.prepare(node)
     assert list(node.machine.state.schemas["Job"].parts) == ["a", "b"]
+
+
+def test_an_initial_value_that_is_not_stored_holds_up_no_class():
+    def source(name, value):
+        return (
+            f"import dataclasses, raftd\n@raftd.storable\n@dataclasses.dataclass\nclass {name}:"
+            f" {name.lower()}: int = 1\nclass Root(raftd.Replicated):\n def __init__(self): {value}"
+        )
+
+    cluster = Cluster(source("Old", "pass"))
+    leader, other, _ = cluster.nodes
+    leader.start(Program(source("Old", "self.added = Old()")), leader.checkpoint())
+    other.start(Program(source("New", "pass")), other.checkpoint())
+    cluster.record(leader)
+    assert "New" in leader.machine.state.schemas

@@ -15,7 +15,6 @@ from raftd.objects.apply.inspection import (
     Inspection,
     decoded,
     instances_in,
-    parts_in,
     walk,
     warn_of_hooks,
     without_objects,
@@ -91,6 +90,16 @@ def require_parts(needs: frozenset[Need]) -> None:
 
 
 class _Admission(Inspection):
+    def __init__(
+        self,
+        state: State,
+        recorded: Mapping[str, Schema],
+        tables: Mapping[str, Table],
+        reader: Reader,
+    ) -> None:
+        super().__init__(state, recorded, tables)
+        self._reader = reader
+
     def obstacles(self) -> Iterator[str]:
         for path, instance in {**self._state.prototypes, "": self._state.objects[""]}.items():
             for name in sorted(layout(type(instance)).local):
@@ -101,7 +110,7 @@ class _Admission(Inspection):
                     )
         declared = classes.BY_NAME.copy()  # First, since another thread may be declaring more.
         own = own_schemas(self._state, self._recorded)
-        defaults = FormerDefaults(self._state, self._recorded, self._tables, self._reader)
+        defaults = FormerDefaults(self._state, self._recorded, self._tables)
         yield defaults.cycle(own)  # First, since the other checks decode values.
         common = CommonDefaults(own, self._recorded)
         for name, schema in self._recorded.items():
@@ -185,19 +194,13 @@ class _Admission(Inspection):
 
     def _returning(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         """Check a class or a field that no member has had for a while; its values have stayed."""
-        retired = [key for key, part in schema.parts.items() if part.is_retired]
-        is_whole, has_fields = schema.is_retired, schema.family in schemas.RECORDS
-        new = [key for key in own.parts if key not in schema.parts]
-        gone = [key for key in retired if key not in own.parts]
-        if is_whole and has_fields:
-            # Its fields are not read: an unchanged program may import a class only at times.
-            if gone and new and any(self._instances(name)):
-                yield schemas.undeclared_rename(name, gone[0], new[0])
-        elif is_whole:
-            yield from (self._missing_part(name, schema, key) for key in gone)
-        if has_fields:
+        if schema.is_retired:
+            yield self._changed_while_retired(name, own)
+        if schema.family in schemas.RECORDS:
+            retired = [key for key, part in schema.parts.items() if part.is_retired]
             # A new one may have been removed before the first schema.
-            for key in new if is_whole else retired + new:
+            new = [key for key in own.parts if key not in schema.parts]
+            for key in new if schema.is_retired else retired + new:
                 if key in own.parts:
                     yield without_objects(self._unreadable_field, name, schema, key)
 
@@ -392,15 +395,8 @@ class _Admission(Inspection):
 
     def _missing_part(self, name: str, schema: Schema, key: str) -> str:
         part = schema.parts.get(key, schemas.Part())
-        if schema.family == schemas.OBJECT:
-            return ""
         if schema.family not in schemas.RECORDS:
-            if where := self._holder_of(name, schema, key):
-                return (
-                    f"{name} lacks {key}, which a value in {where} has; declare it again, and"
-                    " change those values before you remove it"
-                )
-            return ""
+            return self._missing_member(name, key)
         if part.is_compared and not part.is_added:  # Code from before an added one may return.
             is_default = _test_for(part.default)
             for where, stored, is_key in self._instances(name):
@@ -409,21 +405,6 @@ class _Admission(Inspection):
                         f"{name} lacks the field {key}, by which {where} tells its items or keys"
                         " apart; keep the field, or first give them its default"
                     )
-        return ""
-
-    def _holder_of(self, name: str, schema: Schema, key: str) -> str:
-        """Return an attribute or a default that needs this member or version of a class."""
-        return self._find(name, lambda stored: key in parts_in(stored, schema))
-
-    def _find(self, name: str, has_it: Callable[[Stored], bool]) -> str:
-        """Return an attribute or a default with such an instance of a class."""
-        if where := next((at for at, one, _ in self._instances(name) if has_it(one)), ""):
-            return where
-        for owner, record in self._recorded.items():
-            for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
-                found = instances_in(name, part.default, part.unvalidated)
-                if not part.is_retired and any(map(has_it, found)):
-                    return f"the default of {owner}.{field}"
         return ""
 
     def _samples(self, form: classes.Hooks) -> Iterator[tuple[str, bytes, int]]:

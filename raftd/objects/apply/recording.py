@@ -14,6 +14,7 @@ from functools import lru_cache
 from itertools import pairwise, permutations
 from typing import Any, Final
 
+from raftd.objects.apply.arrivals import recordable
 from raftd.objects.apply.common_defaults import candidates
 from raftd.objects.format import classes, log, schemas
 from raftd.objects.format.calls import Command
@@ -179,7 +180,9 @@ def next_command(
     """Return the next command that records what all members have; None if that is done."""
     if any(WITHHELD in member for member in members):
         return None  # Its classes might not fit those of the others.
-    each = [announced(member) for member in members if WITHOUT_DATA not in member]
+    tried = [member for member in members if WITHOUT_DATA not in member]
+    releases = {member: recordable(state, announced(member)) for member in {*tried}}
+    each = [releases[member] for member in tried]
     changed = []
     for name, having in sorted(candidates(each, state.schemas).items()) if each else ():
         if (schema := schemas.successor(name, state.schemas.get(name), having)) is None:

@@ -1,14 +1,14 @@
 """A class with a stored value is replaced by another, without a declaration of the rename.
 
 The oracle: that release is refused, whatever the class holds and whichever members have come and
-gone. Once no member has the class, any other may be added. A class or a field that returns and
-cannot read its former values is refused in the same way.
+gone, or have started on older data. Once no member has the class, any other may be added. A class
+or a field that returns and cannot read its former values is refused in the same way.
 """
 
 from contextlib import suppress
 from itertools import product
 
-from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Refused, Wrong
+from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Node, Program, Refused, Wrong
 
 _SOURCE = """
 import dataclasses, enum, typing, raftd
@@ -33,6 +33,7 @@ HISTORIES = (
     "no other member",
     "a newcomer stays",
     "a newcomer has left",
+    "a member has missed the value",
     "removed",
     "returned",
     "a canary",
@@ -43,6 +44,12 @@ def _deploy(cluster, source):
     for node in cluster.nodes:
         node.start(Program(source), node.checkpoint())
         cluster.prepare(node)
+
+
+def _start_on_older_data(cluster, source):
+    """Let a release pass the check of one member, as if all calls came after its saved state."""
+    cluster.nodes[-1].announced = Node(Program(source), CLUSTER_VERSION).announced
+    cluster.record(cluster.nodes[0])
 
 
 def replace(shape, history):
@@ -63,6 +70,8 @@ def replace(shape, history):
             cluster.prepare(node)
     if "newcomer" in history:
         cluster.admit(renamed)
+    if "missed" in history:
+        _start_on_older_data(cluster, renamed)
     if "has left" in history:
         cluster.dismiss()
     try:
@@ -84,7 +93,7 @@ RETURNS = {  # A release that stores a value, the next one, and one that could n
     "an enum": (_LEVEL % "GOLD NONE", "", _LEVEL % "PREMIUM NONE"),
     "a field": (_HOLDER, _COUPON % "pass", _COUPON % "level: object = None"),
 }
-NEWCOMERS = HISTORIES[:3]
+NEWCOMERS = HISTORIES[:4]
 
 
 def bring_back(what, history):
@@ -97,6 +106,8 @@ def bring_back(what, history):
     _deploy(cluster, second)
     if "newcomer" in history:
         cluster.admit(third)
+    if "missed" in history:
+        _start_on_older_data(cluster, third)
     if "has left" in history:
         cluster.dismiss()
     with suppress(Refused):
