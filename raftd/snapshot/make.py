@@ -4,6 +4,7 @@ The records come from a view (``KeyValueStore.view``), which later writes do not
 """
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -142,7 +143,9 @@ class SnapshotMaker:
         wanted = self._applier.index if enough is None else min(enough, self._applier.index)
         newest = self._files.latest(wanted)
         if newest is not None:
-            return newest
+            # A file that can no longer be opened is replaced.
+            with suppress(OSError), self._files.open(newest):
+                return newest
         try:
             # A snapshot in progress may have started at an earlier index.
             file = await self._made()

@@ -209,3 +209,32 @@ def test_reads_of_each_consistency(cluster: Cluster) -> None:
         for consistency in ("linearizable", "lease", "stale"):
             found = raftctl("kv", "get", "k", "--consistency", consistency, node=node)
             assert found["kv"]["value"] == "v"
+
+
+REFUSES_TO_OPEN = """
+import errno, pathlib
+from raftd.snapshot import files
+
+def open_file(path, *args, real=files.open_file, flag=pathlib.Path({flag!r})):
+    if flag.exists() and path.name.startswith(flag.read_text()):
+        raise OSError(errno.EACCES, "Permission denied", str(path))
+    return real(path, *args)
+
+files.open_file = open_file
+"""
+
+
+def test_create_does_not_name_a_file_that_cannot_be_opened(short_dir: Path) -> None:
+    flag = short_dir / "unreadable"
+    with running_cluster(1) as cluster:
+        node = cluster[1]
+        node.terminate()
+        node.customize(REFUSES_TO_OPEN.format(flag=str(flag)))
+        cluster.start()
+        raftctl("propose", "one", node=node)
+        first = raftctl("snapshot", "create", node=node)["snapshot"]["id"]
+        assert raftctl("snapshot", "create", node=node)["snapshot"]["id"] == first
+        flag.write_text(first)
+        second = raftctl("snapshot", "create", node=node)["snapshot"]["id"]
+        listed = raftctl("snapshot", "list", node=node)["snapshots"]
+        assert [one["id"] for one in listed] == [second] != [first]
