@@ -445,8 +445,9 @@ def _waits_for_all_voters(facts: Facts) -> Problem | None:
     connected = member_ids(facts.config) - facts.missing.keys()  # A forced Begin names others too.
     # An incomplete log also waits for the other half of a joint configuration, except in an abort.
     may_abort = facts.rolling_back or can_roll_back(facts)
-    others = [k for half, up in _majorities(facts) for k in half if k not in up and not may_abort]
-    for voters, up in _majorities(facts):
+    majorities = _majorities(facts)
+    others = [k for half, up in majorities for k in half if k not in up and not may_abort]
+    for voters, up in majorities:
         absent = [voter for voter in voters if voter not in up]
         absent = absent or [k for k in facts.lost_voters if len(voters) == 1 or k not in connected]
         absent = absent or others
