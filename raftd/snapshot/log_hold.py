@@ -40,18 +40,22 @@ class LogHold:
         self._silent_since: dict[int, float] = {}  # Infinite for a member that answers.
 
     def tick(self) -> None:
-        """Note who answers, and release the others' files; a compaction may be hours away."""
+        """Note who answers, and release unneeded files; a compaction may be hours away."""
         for to, progress in self._raft.prs.iter():
-            if progress.recent_active:
+            if progress.is_active:
                 self._silent_since[to] = math.inf
-            elif self._sender.keeps_file(to) and self._has_gone_silent(to, progress):
+        for to, index in self._sender.pinned().items():
+            member = self._raft.prs.get(to)
+            if member is None or self._has_gone_silent(to, member):
                 self._sender.forget(to)
+            elif member.matched >= index:
+                self._sender.unpin(to)
 
     def _has_gone_silent(self, to: int, progress: Progress) -> bool:
         """Silence counts from when it is first seen: the last call may be hours ago."""
         now = self._now()
         since = min(now, self._silent_since.get(to, now))
-        self._silent_since[to] = math.inf if progress.recent_active else since
+        self._silent_since[to] = math.inf if progress.is_active else since
         return now - self._silent_since[to] > SILENCE_SECONDS
 
     def needed_from(self, first_index: int, near: int) -> int:

@@ -129,7 +129,7 @@ class Sender:
                 await asyncio.sleep(self._config.heartbeat * 2 ** (failures - 1))
             else:
                 self._failures.pop(to, None)
-                self._unpin(to)
+                self.unpin(to)
                 self.delivered[to] = index
                 self._log.info("snapshot sent", to=to, index=index)
         finally:
@@ -252,7 +252,8 @@ class Sender:
                 raise ConnectionResetError("the peer closed the connection")
             return answer
 
-    def _unpin(self, to: int) -> None:
+    def unpin(self, to: int) -> None:
+        """Release the file of a member's unfinished transfer."""
         if self._unfinished.pop(to, None) is not None:
             self._files.prune()
 
@@ -260,34 +261,26 @@ class Sender:
         """Return the file of an unfinished transfer; release one that ends before ``at_least``."""
         file = self._files.find(self._unfinished.get(to, ""))
         if file is None or file.header.index < at_least:
-            self._unpin(to)
+            self.unpin(to)
             return None
         return file
 
-    def keeps_file(self, to: int) -> bool:
-        """Return whether the file of an unfinished transfer is kept for a member."""
-        return to in self._unfinished
-
-    def release_unneeded(self) -> None:
-        """Release the files of the members that have caught up or left."""
-        for to, snapshot_id in list(self._unfinished.items()):
-            if (progress := self._raft.prs.get(to)) is None:
-                self.forget(to)
-            elif progress.matched >= index_of(snapshot_id):
-                self._unpin(to)
+    def pinned(self) -> dict[int, int]:
+        """Return the index of each file that is kept for an unfinished transfer, by member."""
+        return {to: index_of(snapshot_id) for to, snapshot_id in self._unfinished.items()}
 
     def forget(self, to: int) -> None:
         """Release the file and log entries kept for a member, unless a transfer is running."""
         if to not in self._tasks:
             self.delivered.pop(to, None)
-            self._unpin(to)
+            self.unpin(to)
 
     def forget_all(self) -> None:
         """Cancel all transfers and release their files, because another member leads now."""
         self.close()
         self.delivered.clear()
         for to in list(self._unfinished):
-            self._unpin(to)
+            self.unpin(to)
 
     @property
     def busy(self) -> bool:

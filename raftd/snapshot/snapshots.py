@@ -242,7 +242,6 @@ class Snapshots:
     def tick(self) -> None:
         """Note which members answer, for `needed_from`, and which no longer need their files."""
         self._hold.tick()
-        self._sender.release_unneeded()
 
     def needed_from(self, near: int) -> int:
         """Return the first entry that a snapshot's receiver needs to reach ``near``; 0 if none."""

@@ -28,8 +28,8 @@ class Sent:
         file = self.files.get(to)
         return file if file and file.header.index >= at_least else None
 
-    def keeps_file(self, to: int) -> bool:
-        return to in self.files
+    def pinned(self) -> dict[int, int]:
+        return {to: file.header.index for to, file in self.files.items()}
 
     def forget(self, to: int) -> None:
         self.forgotten.append(to)
@@ -84,17 +84,17 @@ def test_the_file_of_an_interrupted_transfer_is_released_once_the_member_has_its
 def test_such_files_are_released_without_a_compaction() -> None:
     async def run() -> None:
         scene, files = Scene(), Mock()
-        sender = Sender(Mock(raft=scene.raft), files, Mock(), Mock(), Mock())
+        scene.hold._sender = sender = Sender(Mock(), files, Mock(), Mock(), Mock())
         sender._unfinished |= {2: "120-a", 3: "130-b"}
         scene.at(2, 119)
         scene.at(3, 0)
-        sender.release_unneeded()
+        scene.hold.tick()
         assert (list(files.pinned), files.mock_calls) == (["120-a", "130-b"], [])
         scene.at(2, 120)
-        sender.release_unneeded()
+        scene.hold.tick()
         assert list(files.pinned) == ["130-b"]
         scene.raft.prs.remove(3)
-        sender.release_unneeded()
+        scene.hold.tick()
         assert (list(files.pinned), files.prune.call_count) == ([], 2)
 
     asyncio.run(run())
@@ -186,8 +186,19 @@ def test_an_answer_between_two_compactions_ends_the_silence() -> None:
 
 def test_the_file_of_a_silent_member_is_released_without_a_compaction() -> None:
     scene = Scene()
-    scene.sent.files = {2: Mock(), 3: Mock()}
+    scene.sent.files = dict.fromkeys((2, 3), Mock(header=Mock(index=300)))
     scene.at(2, 0, heard=False)
     for scene.now, forgotten in (0, []), (SILENCE_SECONDS, []), (SILENCE_SECONDS + 1, [2]):
         scene.hold.tick()
         assert scene.sent.forgotten == forgotten
+
+
+def test_a_member_goes_silent_without_a_check_of_the_quorum_too() -> None:
+    scene = Scene()
+    scene.raft.set_check_quorum(False)
+    scene.at(2, 0)
+    for _ in range(scene.raft.config.election_tick + 1):
+        scene.raft.tick()
+    assert scene.needed() == 151
+    scene.now = SILENCE_SECONDS + 1
+    assert scene.needed() == 0
