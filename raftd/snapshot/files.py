@@ -97,7 +97,7 @@ class SnapshotFile:
             try:
                 return hashlib.file_digest(stream, "sha256").digest() == self.sha256
             except OSError as error:
-                if error.errno != errno.EIO:
+                if not _is_of_file(error):
                     raise
                 return False
 
@@ -143,6 +143,11 @@ def index_of(snapshot_id: str) -> int:
 
 _FILE_ERRORS: Final = {"ENOENT", "EACCES", "EPERM", "EIO", "ELOOP", "ESTALE", "EUCLEAN", "EBADMSG"}
 """Errors of one file. The last two stand for a corrupt inode, and not every system has them."""
+
+
+def _is_of_file(error: OSError) -> bool:
+    """Return whether a new file may cure an error, unlike a lack of descriptors or memory."""
+    return errno.errorcode.get(error.errno or 0) in _FILE_ERRORS
 
 
 def _is_gone(path: Path) -> bool:
@@ -391,8 +396,8 @@ class SnapshotStore:
             yield stream
 
     def _remove_if_inaccessible(self, file: SnapshotFile, error: OSError) -> bool:
-        """Delete a snapshot if a new file may cure the error; return whether it may."""
-        if errno.errorcode.get(error.errno or 0) not in _FILE_ERRORS:
+        """Delete a snapshot if the error is its own; return whether it is."""
+        if not _is_of_file(error):
             return False
         self.discard(file)
         return True
@@ -404,9 +409,9 @@ class SnapshotStore:
                 return data
             reason = "it has become shorter"
         except OSError as error:
-            if error.errno != errno.EIO:
+            if not _is_of_file(error):
                 raise
-            reason = os.strerror(errno.EIO)
+            reason = error.strerror or str(error)
         self.remove_damaged(file, reason)
         raise OSError(f"{file.path} is damaged: {reason}")
 

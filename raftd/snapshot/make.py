@@ -4,6 +4,7 @@ The records come from a view (``KeyValueStore.view``), which later writes do not
 """
 
 import asyncio
+import errno
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -151,10 +152,13 @@ class SnapshotMaker:
             file = await self._made()
             return file if file.header.index >= wanted else await self._made()
         except OSError as error:
+            # `_require_space` gives no number.
+            is_full = error.errno in (None, errno.ENOSPC, errno.EDQUOT)
+            remedy = "free space in the data directory of" if is_full else "correct that on"
             raise AdminError(
                 Code.QUOTA,
                 f"the snapshot could not be written: {error.strerror or error}",
-                hint=f"free space in the data directory of node {self._node.id}, or ask another",
+                hint=f"{remedy} node {self._node.id}, or ask another",
                 # A client would otherwise repeat it in silence, and fill the disk each time.
                 retryable=False,
             ) from None

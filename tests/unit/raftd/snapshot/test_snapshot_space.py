@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+from contextlib import nullcontext
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
@@ -11,9 +12,11 @@ from raft.eraftpb import Entry, Message, MsgSnapshot, Snapshot
 from raftd.consensus.flush import Threads
 from raftd.consensus.persist import Replica
 from raftd.snapshot.files import SnapshotManifest, SnapshotStore
+from raftd.snapshot.make import SnapshotMaker
 from raftd.snapshot.receive import Receiver
 from raftd.storage import keys
 from raftd.storage.kvstore import ColumnFamily
+from raftwire import AdminError
 from raftwire.peer import PeerFrame
 from raftwire.proto.peer_pb2 import SnapshotOffer
 from tests.unit.raftd.snapshot import test_snapshot as snapshots
@@ -147,3 +150,25 @@ def test_a_loop_of_links_counts_as_a_deleted_file(tmp_path):
     file.path.unlink()
     file.path.symlink_to(file.path.name)
     assert files.list() == []
+
+
+@pytest.mark.parametrize("number", [errno.EIO, errno.EBADMSG, errno.ESTALE, errno.ENOMEM])
+def test_a_file_that_cannot_be_read_is_replaced_if_it_is_the_cause(tmp_path, number):
+    files = SnapshotStore(tmp_path)
+    file = snapshots.made(files, *snapshots.node())
+    error, stays = OSError(number, "failed"), number == errno.ENOMEM
+    outcome = pytest.raises(OSError, match="failed") if stays else nullcontext()
+    with patch("hashlib.file_digest", side_effect=error), outcome:
+        assert not file.is_intact()
+    with pytest.raises(OSError, match="failed"):
+        files.read_chunk(file, Mock(read=Mock(side_effect=error)), 100)
+    assert files.list() == [file] * stays
+
+
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EACCES, errno.EMFILE])
+def test_only_a_full_disk_gets_the_advice_to_free_space(tmp_path, number):
+    maker = SnapshotMaker(Mock(), Mock(applier=Mock(index=5)), SnapshotStore(tmp_path), Mock())
+    maker._made = AsyncMock(side_effect=OSError(number, "failed"))
+    with pytest.raises(AdminError, match="failed") as raised:
+        asyncio.run(maker.fresh())
+    assert ("free space" in raised.value.hint) == (number == errno.ENOSPC)
