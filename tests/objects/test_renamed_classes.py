@@ -1,9 +1,11 @@
 """A class that is renamed without a declaration is refused."""
 
+from contextlib import suppress
+
 import pytest
 
 from tests.objects.changes import renames
-from tests.objects.changes.cluster import Cluster, Program
+from tests.objects.changes.cluster import Cluster, Program, Refused
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -45,16 +47,60 @@ def test_a_member_without_data_holds_up_no_schema(first):
     assert list(node.machine.state.schemas["Job"].parts) == ["a", "b"]
 
 
-def test_an_initial_value_that_is_not_stored_holds_up_no_class():
-    def source(name, value):
-        return (
-            f"import dataclasses, raftd\n@raftd.storable\n@dataclasses.dataclass\nclass {name}:"
-            f" {name.lower()}: int = 1\nclass Root(raftd.Replicated):\n def __init__(self): {value}"
-        )
+def release(*names, initial="pass", field="a"):
+    declared = "".join(
+        f"@raftd.storable\n@dataclasses.dataclass\nclass {name}: {field}: int = 1\n"
+        for name in names
+    )
+    return (
+        f"import dataclasses, raftd\n{declared}"
+        f"class Root(raftd.Replicated):\n def __init__(self): {initial}"
+    )
 
-    cluster = Cluster(source("Old", "pass"))
-    leader, other, _ = cluster.nodes
-    leader.start(Program(source("Old", "self.added = Old()")), leader.checkpoint())
-    other.start(Program(source("New", "pass")), other.checkpoint())
-    cluster.record(leader)
-    assert "New" in leader.machine.state.schemas
+
+def deploy(cluster, node, source):
+    node.start(Program(source), node.checkpoint())
+    with suppress(Refused):  # The initial values wait.
+        cluster.prepare(node)
+    return node.machine.state
+
+
+def test_initial_values_wait_for_all_members_if_their_class_may_be_a_renamed_one():
+    cluster = Cluster(release("Old"))
+    for node in cluster.nodes:
+        state = deploy(cluster, node, release("New", initial="self.added = New()", field="b"))
+        is_last = node is cluster.nodes[-1]
+        assert state.schemas["New"].is_replacement != is_last
+        assert state.unstored == (set() if is_last else {"added"})
+
+
+def test_a_class_that_is_added_beside_the_others_is_no_replacement():
+    cluster = Cluster(release("Old"))
+    state = deploy(cluster, cluster.nodes[0], release("Old", "New", initial="self.added = New()"))
+    assert (state.schemas["New"].is_replacement, state.unstored) == (False, set())
+
+
+def test_a_release_that_replaces_an_unused_class_can_be_rolled_back():
+    cluster = Cluster(release("Old"))
+    for node in cluster.nodes[:2]:
+        deploy(cluster, node, release("New", initial="self.added = New()", field="b"))
+    for node in cluster.nodes[:2]:
+        schemas = deploy(cluster, node, release("Old")).schemas
+    assert (schemas["New"].is_retired, schemas["New"].is_replacement) == (True, False)
+
+
+def test_members_that_began_with_different_classes_start_again():
+    cluster = Cluster(release("Web"))
+    node = cluster.nodes[-1]
+    renames.start_on_older_data(cluster, release("Worker"))
+    assert deploy(cluster, node, release("Worker")).schemas["Worker"].is_replacement
+
+
+def test_a_field_that_returns_is_checked_until_all_members_have_it():
+    cluster = Cluster(release("Job"))
+    for node in cluster.nodes:
+        deploy(cluster, node, release("Job").replace("a: int = 1", "pass"))
+    for node in cluster.nodes:
+        schema = deploy(cluster, node, release("Job")).schemas["Job"]
+        assert not schema.parts["a"].is_retired
+        assert schema.returned == (set() if node is cluster.nodes[-1] else {"a"})

@@ -246,6 +246,9 @@ class Abilities:
             if recorded[need[1]].family not in schemas.RECORDS
         }
         extras = {need for need in needs if len(need) == 4}
+        # If it turns out to be an undeclared rename, no later release could read them.
+        replacing = (name for name, schema in recorded.items() if schema.is_replacement)
+        declared |= {("class", name) for name in replacing if ("class", name) in of_rows}
         return command.needs | declared | inner | uncarried | extras | self._new_parts(needs)
 
     def _new_parts(self, needs: Iterable[Need]) -> set[Need]:

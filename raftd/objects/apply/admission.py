@@ -15,6 +15,7 @@ from raftd.objects.apply.inspection import (
     Inspection,
     decoded,
     instances_in,
+    parts_in,
     walk,
     warn_of_hooks,
     without_objects,
@@ -90,16 +91,6 @@ def require_parts(needs: frozenset[Need]) -> None:
 
 
 class _Admission(Inspection):
-    def __init__(
-        self,
-        state: State,
-        recorded: Mapping[str, Schema],
-        tables: Mapping[str, Table],
-        reader: Reader,
-    ) -> None:
-        super().__init__(state, recorded, tables)
-        self._reader = reader
-
     def obstacles(self) -> Iterator[str]:
         for path, instance in {**self._state.prototypes, "": self._state.objects[""]}.items():
             for name in sorted(layout(type(instance)).local):
@@ -110,7 +101,7 @@ class _Admission(Inspection):
                     )
         declared = classes.BY_NAME.copy()  # First, since another thread may be declaring more.
         own = own_schemas(self._state, self._recorded)
-        defaults = FormerDefaults(self._state, self._recorded, self._tables)
+        defaults = FormerDefaults(self._state, self._recorded, self._tables, self._reader)
         yield defaults.cycle(own)  # First, since the other checks decode values.
         common = CommonDefaults(own, self._recorded)
         for name, schema in self._recorded.items():
@@ -153,7 +144,7 @@ class _Admission(Inspection):
                 if key not in schema.parts and part.is_compared and part.is_hashed:
                     yield self._unhashable_value(name, key)
             for key in own[name].parts if schema.family == schemas.OPEN_MODEL else ():
-                if key not in schema.parts or schema.parts[key].is_retired:
+                if key not in schema.parts or key in schema.unchecked:
                     yield self._hidden_extra(name, key)
             if isinstance(form, classes.Record) and schema.family == schemas.DATACLASS:
                 yield from self._name_clashes(form, schema, own[name])
@@ -194,13 +185,19 @@ class _Admission(Inspection):
 
     def _returning(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
         """Check a class or a field that no member has had for a while; its values have stayed."""
-        if schema.is_retired:
-            yield self._changed_while_retired(name, own)
-        if schema.family in schemas.RECORDS:
-            retired = [key for key, part in schema.parts.items() if part.is_retired]
+        retired = [key for key, part in schema.parts.items() if part.is_retired]
+        is_whole, has_fields = schema.is_retired, schema.family in schemas.RECORDS
+        new = [key for key in own.parts if key not in schema.parts]
+        gone = [key for key in retired if key not in own.parts]
+        if is_whole and has_fields:
+            # Its fields are not read: an unchanged program may import a class only at times.
+            if gone and new and any(self._instances(name)):
+                yield schemas.undeclared_rename(name, gone[0], new[0])
+        elif is_whole:
+            yield from (self._missing_part(name, schema, key) for key in gone)
+        if has_fields:
             # A new one may have been removed before the first schema.
-            new = [key for key in own.parts if key not in schema.parts]
-            for key in new if schema.is_retired else retired + new:
+            for key in new if is_whole else sorted(schema.unchecked) + new:
                 if key in own.parts:
                     yield without_objects(self._unreadable_field, name, schema, key)
 
@@ -241,7 +238,9 @@ class _Admission(Inspection):
 
     def _named_bit(self, name: str, schema: Schema, own: Schema) -> str:
         """Look for a stored bit without a name, which only this member would store under one."""
-        bits = {key: part.first for key, part in schema.parts.items() if not part.is_retired}
+        bits = {
+            key: part.first for key, part in schema.parts.items() if key not in schema.unchecked
+        }
         changed = [key for key, part in own.parts.items() if bits.get(key) != part.first]
         named = sum(int(part.first or 0) for part in own.parts.values())
 
@@ -384,6 +383,9 @@ class _Admission(Inspection):
         own = own_schemas(self._state, self._state.declared - present)
         new = [k for k in own if own[k].family != schemas.OBJECT]
         alike = [k for k in new if (own[k].family, {*own[k].parts}) == (schema.family, in_use)]
+        # Not by likeness: the members of one cluster may declare different classes for good.
+        replacing = (key for key, each in self._recorded.items() if each.is_replacement)
+        new += sorted(self._state.declared.intersection(replacing))
         # It may have changed as well, and the first method to use a value would stop all members.
         if alike or (new and any(self._instances(name))):
             return (
@@ -395,8 +397,15 @@ class _Admission(Inspection):
 
     def _missing_part(self, name: str, schema: Schema, key: str) -> str:
         part = schema.parts.get(key, schemas.Part())
+        if schema.family == schemas.OBJECT:
+            return ""
         if schema.family not in schemas.RECORDS:
-            return self._missing_member(name, key)
+            if where := self._holder_of(name, schema, key):
+                return (
+                    f"{name} lacks {key}, which a value in {where} has; declare it again, and"
+                    " change those values before you remove it"
+                )
+            return ""
         if part.is_compared and not part.is_added:  # Code from before an added one may return.
             is_default = _test_for(part.default)
             for where, stored, is_key in self._instances(name):
@@ -405,6 +414,21 @@ class _Admission(Inspection):
                         f"{name} lacks the field {key}, by which {where} tells its items or keys"
                         " apart; keep the field, or first give them its default"
                     )
+        return ""
+
+    def _holder_of(self, name: str, schema: Schema, key: str) -> str:
+        """Return an attribute or a default that needs this member or version of a class."""
+        return self._find(name, lambda stored: key in parts_in(stored, schema))
+
+    def _find(self, name: str, has_it: Callable[[Stored], bool]) -> str:
+        """Return an attribute or a default with such an instance of a class."""
+        if where := next((at for at, one, _ in self._instances(name) if has_it(one)), ""):
+            return where
+        for owner, record in self._recorded.items():
+            for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
+                found = instances_in(name, part.default, part.unvalidated)
+                if not part.is_retired and any(map(has_it, found)):
+                    return f"the default of {owner}.{field}"
         return ""
 
     def _samples(self, form: classes.Hooks) -> Iterator[tuple[str, bytes, int]]:
@@ -430,7 +454,7 @@ class _Admission(Inspection):
     def try_version(self, form: classes.Hooks) -> Iterator[str]:
         """Try a new version on all values; each call stores the attributes of its object again."""
         schema = self._recorded.get(form.name)
-        if schema and (newest := schema.parts.get(form.names[-1])) and not newest.is_retired:
+        if schema and form.names[-1] in schema.parts.keys() - schema.unchecked:
             return
         # A row without an instance counts too, since searching it takes time.
         in_rows = (

@@ -1,85 +1,70 @@
-"""Keeps the leader from recording a class or a field that today's data would refuse.
+"""Notes in a schema that each starting member must still check a class or a part of it.
 
-A member checks one that is new or returns against its own data, which may be older. The others
-check only names that no member has, so the record would let them accept that release too.
+The first member that has a new or returning one may have checked it against older data. If its
+record ended those checks, the other members would accept a release that stops them all. The notes
+depend on no stored value, since the data of the proposing member may already be wrong.
 """
 
-import json
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import lru_cache
-from itertools import chain, islice
-from typing import Final
 
-from raftd.objects.apply.inspection import Inspection, instances_in
-from raftd.objects.format import log, schemas
-from raftd.objects.format.encoded import fields_in, row_filter
+from raftd.objects.format import schemas
 from raftd.objects.format.schemas import Schema
-from raftd.objects.state.state import State
-
-_CHUNK_ROWS: Final = 100
 
 _Schemas = Mapping[str, Schema]
 
 
-def recordable(state: State, own: _Schemas) -> _Schemas:
-    """Return a member's schemas without the classes and fields that must not be recorded."""
-    return _Arrivals(state, state.schemas, state.tables, state.unstored).recordable(own)
+class Arrivals:
+    """Gives the next schemas, for the recorded ones and those of each member."""
 
+    def __init__(self, recorded: _Schemas, members: Sequence[_Schemas]) -> None:
+        self._recorded, self._members = recorded, members
+        in_use = {
+            name
+            for name, schema in recorded.items()
+            if not schema.is_retired and schema.family != schemas.OBJECT
+            if any(name in own for own in members)
+        }
+        self._lacking_none = [own for own in members if in_use <= own.keys()]
 
-class _Arrivals(Inspection):
-    def recordable(self, own: _Schemas) -> _Schemas:
-        present = {name for name, schema in self._recorded.items() if not schema.is_retired}
-        new = {name for name in own.keys() - present if own[name].family != schemas.OBJECT}
-        returning = [
-            (name, key)
-            for name in own.keys() & present
-            for key, part in self._recorded[name].parts.items()
-            if part.is_retired and key in own[name].parts and own[name].family in schemas.RECORDS
-        ]
-        if not (new or returning):
-            return own
-        lacked = self._stored_among(self._recorded.keys() - own.keys())
-        result = dict(own)
-        for name in sorted(new):
-            if why := self._obstacle(name, own[name], lacked & present):
-                _warn(name, why)
-                del result[name]
-        for name, key in returning:
-            if unreadable := next(self._classes_in_field(name, key, lacked), ""):
-                _warn(f"{name}.{key}", f"its former values have the class {unreadable}")
-                parts = {k: part for k, part in result[name].parts.items() if k != key}
-                result[name] = replace(result[name], parts=parts, cache={})
-        return result
+    def successor(self, name: str, having: Sequence[Schema]) -> Schema | None:
+        """Return the result of `schemas.successor` with its notes, which may be the only change."""
+        before = self._recorded.get(name)
+        if before is not None and self._stays_retired(name, before, having):
+            return None
+        moved = schemas.successor(name, before, having)
+        if (after := moved or before) is None or after.family == schemas.OBJECT:
+            return moved
+        is_replacement = self._is_replacement(name, before, after)
+        returned = frozenset() if before is None else self._returned(name, before, after)
+        if (is_replacement, returned) == (after.is_replacement, after.returned):
+            return moved
+        if moved is None and any(schemas.conflict(name, after, own) for own in having):
+            return None
+        number = after.number + (moved is None)
+        return replace(
+            after, number=number, is_replacement=is_replacement, returned=returned, cache={}
+        )
 
-    def _stored_among(self, names: Collection[str]) -> set[str]:
-        """Return those classes that stored values have."""
-        tests, mentioned = {name: row_filter(name) for name in names}, set[str]()
-        rows = chain.from_iterable(table.rows.values() for table in self._tables.values())
-        # Testing each row for each class would hold up the leader for seconds.
-        while tests and (chunk := list(islice(rows, _CHUNK_ROWS))):
-            text = b"".join(chunk)
-            mentioned.update(name for name, may_have in tests.items() if may_have(text))
-        return {name for name in mentioned if any(self._instances(name))}
+    def _stays_retired(self, name: str, before: Schema, having: Sequence[Schema]) -> bool:
+        """A class that returns without one of its parts may be another class of the same name."""
+        return (
+            before.is_retired
+            and any(all(key not in own.parts for own in having) for key in before.parts)
+            and any(name not in own for own in self._members)
+        )
 
-    def _obstacle(self, name: str, own: Schema, gone: Collection[str]) -> str:
-        if gone:
-            return f"it lacks the class {min(gone)}, which stored values have"
-        return self._changed_while_retired(name, own) if name in self._recorded else ""
+    def _is_replacement(self, name: str, before: Schema | None, after: Schema) -> bool:
+        is_open = before is None or before.is_retired or before.is_replacement
+        has_all = any(name in own for own in self._lacking_none)
+        return is_open and not after.is_retired and not has_all
 
-    def _classes_in_field(self, name: str, key: str, among: Collection[str]) -> Iterator[str]:
-        for inner in sorted(among):
-            for _, row, _ in self._rows(inner, f'"{key}":'):
-                texts = (json.dumps(each[key]) for each in fields_in(row, name) if key in each)
-                if any(instances_in(inner, *texts)):
-                    yield inner
-
-
-@lru_cache(1024)
-def _warn(name: str, why: str) -> None:
-    log.warning(
-        "%s is not recorded, because the member that has it was checked against older data: %s;"
-        " restart that member, which will then be refused and say what to do",
-        name,
-        why,
-    )
+    def _returned(self, name: str, before: Schema, after: Schema) -> frozenset[str]:
+        if before.is_retired and before.family != schemas.HOOKS:
+            return frozenset()  # The parts of a class that returns as a whole are not tried.
+        return frozenset(
+            key
+            for key in before.unchecked
+            if not after.parts[key].is_retired
+            if not all(name in own and key in own[name].parts for own in self._members)
+        )

@@ -1,7 +1,7 @@
 """Finds and decodes the instances in tables that a member does not serve yet."""
 
 import json
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property
 from typing import Any
@@ -21,64 +21,26 @@ from raftd.objects.format.schemas import Schema
 from raftd.objects.format.tables import DICT, STAMP, Table, row_at, sets_in
 from raftd.objects.state.shapes import is_record
 from raftd.objects.state.state import State
+from raftd.state_machine.interface import Reader
 
 _Found = tuple[str, Stored, bool]
 """The attribute that holds an instance, the instance as JSON, and whether it is in a set or key."""
 
 
 class Inspection:
-    """The base of the checks of loaded tables.
-
-    Args:
-        unstored: The attributes among them that only have this member's initial values.
-    """
+    """The base of the checks of loaded tables."""
 
     def __init__(
         self,
         state: State,
         recorded: Mapping[str, Schema],
         tables: Mapping[str, Table],
-        unstored: Container[str] = (),
+        reader: Reader,
     ) -> None:
-        self._unstored = unstored
+        self._reader = reader
         self._state = state
         self._recorded = recorded
         self._tables = tables
-
-    def _changed_while_retired(self, name: str, own: Schema) -> str:
-        """Check a class that no member has had for a while; its values have stayed."""
-        schema = self._recorded[name]
-        gone = [key for key in schema.parts if key not in own.parts]
-        if schema.family not in schemas.RECORDS:
-            return next(filter(None, (self._missing_member(name, key) for key in gone)), "")
-        # Its fields are not read: an unchanged program may import a class only at times.
-        new = [key for key in own.parts if key not in schema.parts]
-        if gone and new and any(self._instances(name)):
-            return schemas.undeclared_rename(name, gone[0], new[0])
-        return ""
-
-    def _missing_member(self, name: str, key: str) -> str:
-        """Look for a value that needs this member of an enum, or this version of hooks."""
-        schema = self._recorded[name]
-        if schema.family == schemas.OBJECT:
-            return ""
-        if where := self._find(name, lambda stored: key in parts_in(stored, schema)):
-            return (
-                f"{name} lacks {key}, which a value in {where} has; declare it again, and"
-                " change those values before you remove it"
-            )
-        return ""
-
-    def _find(self, name: str, has_it: Callable[[Stored], bool]) -> str:
-        """Return an attribute or a default with such an instance of a class."""
-        if where := next((at for at, one, _ in self._instances(name) if has_it(one)), ""):
-            return where
-        for owner, record in self._recorded.items():
-            for field, part in record.parts.items() if record.family in schemas.RECORDS else ():
-                found = instances_in(name, part.default, part.unvalidated)
-                if not part.is_retired and any(map(has_it, found)):
-                    return f"the default of {owner}.{field}"
-        return ""
 
     def _instances(self, name: str, containing: str = "") -> Iterator[_Found]:
         """Yield the stored instances of a class, from rows that contain a text."""
@@ -107,8 +69,7 @@ class Inspection:
                     text = row[STAMP.size :] if marker == DICT else row
                     is_item = marker is not None and not marker.startswith(b"@object")
                     where = path if is_item else join(path, key)
-                    if where not in self._unstored:
-                        yield where, fill(text) if firsts else text, path in sets
+                    yield where, fill(text) if firsts else text, path in sets
 
     @cached_property
     def _first_defaults(self) -> list[tuple[str, str, str]]:

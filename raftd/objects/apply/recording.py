@@ -14,7 +14,7 @@ from functools import lru_cache
 from itertools import pairwise, permutations
 from typing import Any, Final
 
-from raftd.objects.apply.arrivals import recordable
+from raftd.objects.apply.arrivals import Arrivals
 from raftd.objects.apply.common_defaults import candidates
 from raftd.objects.format import classes, log, schemas
 from raftd.objects.format.calls import Command
@@ -180,12 +180,10 @@ def next_command(
     """Return the next command that records what all members have; None if that is done."""
     if any(WITHHELD in member for member in members):
         return None  # Its classes might not fit those of the others.
-    tried = [member for member in members if WITHOUT_DATA not in member]
-    releases = {member: recordable(state, announced(member)) for member in {*tried}}
-    each = [releases[member] for member in tried]
-    changed = []
+    each = [announced(member) for member in members if WITHOUT_DATA not in member]
+    arrivals, changed = Arrivals(state.schemas, each), []
     for name, having in sorted(candidates(each, state.schemas).items()) if each else ():
-        if (schema := schemas.successor(name, state.schemas.get(name), having)) is None:
+        if (schema := arrivals.successor(name, having)) is None:
             if name not in state.schemas:
                 conflicts = (schemas.conflict(name, *pair) for pair in permutations(having, 2))
                 _warn_of_conflict(name, next(filter(None, conflicts), "give all the same class"))

@@ -99,6 +99,9 @@ class Schema:
             They are not parts, since their own code decides which attributes are stored.
         is_retired: No member declares the class any longer. Its parts may not show that: it may
             have none.
+        is_replacement: It is new or has returned, and each member with it lacks another class. So
+            it may be that class under another name.
+        returned: The parts that were retired, and that only some members have again.
         codec: Of a recorded one: `codec.text_of` and `codec.parse_text`, for the modules below it.
         cache: For values that are derived from it.
     """
@@ -109,6 +112,8 @@ class Schema:
     hashing: str = ""
     descriptors: frozenset[str] = frozenset()
     is_retired: bool = False
+    is_replacement: bool = False
+    returned: frozenset[str] = frozenset()
     codec: Any = field(default=None, compare=False, repr=False)
     cache: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
 
@@ -128,6 +133,11 @@ class Schema:
     def aliases(self) -> frozenset[str]:
         return frozenset(alias for part in self.parts.values() for alias in part.aliases)
 
+    @cached_property
+    def unchecked(self) -> frozenset[str]:
+        """The parts that a starting member with them must try on the stored values."""
+        return self.returned.union(key for key, part in self.parts.items() if part.is_retired)
+
     def text(self) -> str:
         return self._text
 
@@ -139,6 +149,7 @@ class Schema:
         }
         parts = {name: written[part] for name, part in self.parts.items()}
         rest = [self.hashing, sorted(self.descriptors), self.is_retired]
+        rest += [self.is_replacement, sorted(self.returned)]
         while rest and not rest[-1]:
             rest.pop()
         return json.dumps([self.family, self.number, parts, *rest], separators=(",", ":"))
@@ -150,7 +161,9 @@ class Schema:
 
 
 @lru_cache(1024)
-def _parse(text: str) -> tuple[str, dict[str, Part], int, str, frozenset[str], bool]:
+def _parse(
+    text: str,
+) -> tuple[str, dict[str, Part], int, str, frozenset[str], bool, bool, frozenset[str]]:
     """Parse a schema once, although each member announces it, and each change loads them all."""
     family, number, given, *rest = json.loads(text)
     usual = Part()
@@ -162,7 +175,9 @@ def _parse(text: str) -> tuple[str, dict[str, Part], int, str, frozenset[str], b
         if family == FLAG and not (values and type(values[0]) is int and values[0] > 0):
             raise ValueError(text)
     descriptors = frozenset(str(name) for names in rest[1:2] for name in names)
-    return family, parts, number, "".join(rest[:1]), descriptors, any(rest[2:3])
+    returned = frozenset(name for names in rest[4:5] for name in names if name in parts)
+    hashing, is_retired, is_replacement = "".join(rest[:1]), any(rest[2:3]), any(rest[3:4])
+    return family, parts, number, hashing, descriptors, is_retired, is_replacement, returned
 
 
 def _part(aliases: Sequence[str] = (), **others: Any) -> Part:

@@ -46,7 +46,7 @@ def _deploy(cluster, source):
         cluster.prepare(node)
 
 
-def _start_on_older_data(cluster, source):
+def start_on_older_data(cluster, source):
     """Let a release pass the check of one member, as if all calls came after its saved state."""
     cluster.nodes[-1].announced = Node(Program(source), CLUSTER_VERSION).announced
     cluster.record(cluster.nodes[0])
@@ -71,7 +71,7 @@ def replace(shape, history):
     if "newcomer" in history:
         cluster.admit(renamed)
     if "missed" in history:
-        _start_on_older_data(cluster, renamed)
+        start_on_older_data(cluster, renamed)
     if "has left" in history:
         cluster.dismiss()
     try:
@@ -88,10 +88,21 @@ _COUPON = _DATACLASS.replace("NAME", "Coupon")
 _LEVEL = "Level = raftd.storable(enum.Enum('Level', %r))\ndef build(): return Level(1)\n"
 _HOLDER = _LEVEL % "A" + _COUPON % "level: object = None" + "\ndef build(): return Coupon(Level.A)"
 
+_MONEY = """
+class Money(list): pass
+raftd.storable(Money, encode=list, decode=Money)
+def build(): return [Money([n]) for n in (*range(1, 20), -1, 20)]  # It is not among the samples.
+"""
+_SECOND = (
+    "raftd.storable(Money, version=2, encode=lambda m: [*m, 0], decode=lambda d: Money(d[:1]))"
+)
+_STRICT = _MONEY.replace("decode=Money", "decode=lambda d: Money(d) if d[0] > 0 else 1 / 0")
+
 RETURNS = {  # A release that stores a value, the next one, and one that could not read the value.
     "a class": (_COUPON % "amount: int = 1", "", _COUPON % "cents: int = 1"),
     "an enum": (_LEVEL % "GOLD NONE", "", _LEVEL % "PREMIUM NONE"),
     "a field": (_HOLDER, _COUPON % "pass", _COUPON % "level: object = None"),
+    "a version of hooks": (_MONEY + _SECOND, _MONEY, _STRICT + _SECOND),
 }
 NEWCOMERS = HISTORIES[:4]
 
@@ -107,7 +118,7 @@ def bring_back(what, history):
     if "newcomer" in history:
         cluster.admit(third)
     if "missed" in history:
-        _start_on_older_data(cluster, third)
+        start_on_older_data(cluster, third)
     if "has left" in history:
         cluster.dismiss()
     with suppress(Refused):
