@@ -25,7 +25,7 @@ from raftd.objects.format.calls import (
     join,
     parse_command,
 )
-from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable, decode_given
+from raftd.objects.format.codec import NEEDS_SCHEMAS, Need, Unreadable, decode_given, own_schema
 from raftd.objects.format.encoded import is_typed
 from raftd.objects.format.features import (
     OUTSIDE,
@@ -388,9 +388,23 @@ def _lacking(need: Need, announced: _Announced) -> str:
             return f"{name}.{part}"
         case "hash", outer, inner if outer in announced.classes:
             return _lacking(("class", inner), announced)
+        case "bits", name, bits if flag := _other_flag(announced, name, int(bits)):
+            return f"the same {name}.{flag} as this node, for a value that has its bit by number"
         case "class", name, classes.EXTRA, key if _has_field(announced, name, key):
             return f"{name} without the field {key}, which would hide an extra of that name"
     return ""
+
+
+def _other_flag(announced: _Announced, name: str, bits: int) -> str:
+    """Return a name under which only one of this node and a member would store one of the bits."""
+    form, theirs = classes.BY_NAME.get(name), announced.schemas.get(name)
+    if not isinstance(form, classes.Flag) or theirs is None or theirs.family != schemas.FLAG:
+        return ""
+    own, other = (
+        {(key, part.first) for key, part in each.parts.items() if int(part.first or 0) & bits}
+        for each in (own_schema(form), theirs)
+    )
+    return min(own ^ other, default=("",))[0]
 
 
 def _blocks_call(signature: str, others: list[str]) -> bool:

@@ -76,7 +76,7 @@ def require_parts(needs: frozenset[Need]) -> None:
     Raises:
         CannotApply: It lacks one.
     """
-    for _, name, part in sorted(need for need in needs if len(need) == 3):
+    for _, name, part in sorted(need for need in needs if len(need) == 3 and need[0] == "class"):
         form, schema = classes.BY_NAME.get(name), applying.schemas.get(name)
         if schema is None or schema.family in schemas.RECORDS:
             continue

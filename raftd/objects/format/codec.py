@@ -615,6 +615,8 @@ class _Decoder:
                 if self._needs is not None and schema.family == OPEN_MODEL:
                     extras = {*map(str, data.get(classes.EXTRA, ()))} - {*data, *defaults}
                     self._needs.update(("class", name, classes.EXTRA, key) for key in extras)
+                if self._needs is not None and (bits := instances.unnamed_bits(stored, schema)):
+                    self._needs.add(("bits", name, str(bits)))
                 if CARRIED in found:  # No member needs the classes in it.
                     defaults |= self._value(found[CARRIED])
                     if self._needs is not None and not applying.features.in_entry:

@@ -60,6 +60,12 @@ def needs(form: classes.Form | None, stored: Stored) -> Iterable[str]:
     return () if form is None else map(str, form.needs(stored.data))
 
 
+def unnamed_bits(stored: Stored, schema: Schema) -> int:
+    """Return the bits of a flag that its sender had no name for; members may have one."""
+    flags = normalize(stored, {}, schema, int).notes[NAMES] if schema.family == FLAG else ()
+    return sum({flag for flag in flags if type(flag) is int})
+
+
 def schema_for_writing(name: str) -> Schema | None:
     """Return the recorded schema; None outside an entry, where a caller says all that it knows."""
     return applying.schemas.get(name) if applying.features.in_entry else None

@@ -53,11 +53,33 @@ def upgrade(kind, members, place):
             raise Wrong(f"the set has lost {right}")
 
 
+def grant_meanwhile(kind, members, place):
+    """A member without the new flag passes its bit, while only one member has the name."""
+    old, new = (_SOURCE.format(kind=kind, members=m, place=place) for m in ("READ=1", members))
+    cluster = Cluster(old)
+    last = cluster.nodes[-1]
+    for node in cluster.nodes:
+        node.start(Program(new), node.checkpoint())
+        cluster.prepare(node)
+        is_possible = node is last or "256" in members
+        try:
+            cluster.call(last, "grant", last.program.module.Right.ALL)
+        except Refused as error:
+            if is_possible:
+                raise Wrong(error) from None
+        cluster.call(last, "revoke")
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for (kind, members), place in product(CHANGES, PLACES) if CLUSTER_VERSION >= 4 else ():
         yield (
             f"{kind} with unnamed bits gets {members}, in {place}.",
             upgrade,
+            (kind, members, place),
+        )
+        yield (
+            f"{kind} gets {members} while unnamed bits arrive, in {place}.",
+            grant_meanwhile,
             (kind, members, place),
         )
