@@ -104,3 +104,23 @@ def test_a_field_that_returns_is_checked_until_all_members_have_it():
         schema = deploy(cluster, node, release("Job")).schemas["Job"]
         assert not schema.parts["a"].is_retired
         assert schema.returned == (set() if node is cluster.nodes[-1] else {"a"})
+
+
+@pytest.mark.parametrize("fields", ["b: int = 1", "a: int = 1; b: int = 1"])
+def test_the_name_of_a_class_without_values_can_be_used_again(fields):
+    cluster = Cluster(release("Job"))
+    for node in cluster.nodes:
+        deploy(cluster, node, release())
+    source = release("Job", initial="self.added = Job(b=5)").replace("a: int = 1", fields)
+    for node in cluster.nodes:
+        state, is_last = deploy(cluster, node, source), node is cluster.nodes[-1]
+        assert state.schemas["Job"].is_retired != is_last
+        assert state.unstored == (set() if is_last else {"added"})
+
+
+def test_a_class_that_all_members_have_is_no_replacement():
+    cluster = Cluster(release("Web"))
+    renames.start_on_older_data(cluster, release("Worker"))
+    for node, own in zip(cluster.nodes, ["Web", "Web", "Worker"], strict=True):
+        state = deploy(cluster, node, release(own) + "\n" + release("Job", field="b"))
+    assert not state.schemas["Job"].is_replacement

@@ -246,9 +246,13 @@ class Abilities:
             if recorded[need[1]].family not in schemas.RECORDS
         }
         extras = {need for need in needs if len(need) == 4}
-        # If it turns out to be an undeclared rename, no later release could read them.
-        replacing = (name for name, schema in recorded.items() if schema.is_replacement)
-        declared |= {("class", name) for name in replacing if ("class", name) in of_rows}
+        # Members still check these classes, and would take the values for those of another one.
+        declared |= {
+            ("class", name)
+            for name in _classes_in(of_rows) & recorded.keys()
+            if name in classes.BY_NAME
+            if recorded[name].is_replacement or recorded[name].is_retired
+        }
         return command.needs | declared | inner | uncarried | extras | self._new_parts(needs)
 
     def _new_parts(self, needs: Iterable[Need]) -> set[Need]:

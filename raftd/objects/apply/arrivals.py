@@ -47,17 +47,20 @@ class Arrivals:
         )
 
     def _stays_retired(self, name: str, before: Schema, having: Sequence[Schema]) -> bool:
-        """A class that returns without one of its parts may be another class of the same name."""
+        """A class that returns with other parts may be another class of the same name."""
         return (
             before.is_retired
-            and any(all(key not in own.parts for own in having) for key in before.parts)
-            and any(name not in own for own in self._members)
+            and {key for own in having for key in own.parts} != before.parts.keys()
+            and not self._is_common(name)
         )
+
+    def _is_common(self, name: str) -> bool:
+        return all(name in own for own in self._members)
 
     def _is_replacement(self, name: str, before: Schema | None, after: Schema) -> bool:
         is_open = before is None or before.is_retired or before.is_replacement
-        has_all = any(name in own for own in self._lacking_none)
-        return is_open and not after.is_retired and not has_all
+        is_settled = self._is_common(name) or any(name in own for own in self._lacking_none)
+        return is_open and not after.is_retired and not is_settled
 
     def _returned(self, name: str, before: Schema, after: Schema) -> frozenset[str]:
         if before.is_retired and before.family != schemas.HOOKS:
