@@ -59,6 +59,7 @@ class _Announced(NamedTuple):
     methods: dict[str, tuple[str, int]]  # The signature and version of each.
     classes: dict[str, frozenset[str]]  # The fields or members of each.
     schemas: dict[str, schemas.Schema]
+    has_data: bool
 
 
 class Abilities:
@@ -392,8 +393,10 @@ def _lacking(need: Need, announced: _Announced) -> str:
             return f"{name}.{part}"
         case "hash", outer, inner if outer in announced.classes:
             return _lacking(("class", inner), announced)
-        case "bits", name, bits if flag := _other_flag(announced, name, int(bits)):
-            return f"the same {name}.{flag} as this node, for a value that has its bit by number"
+        # A node without data may have been refused for that bit, which calls must then clear.
+        case "bits", name, bits if announced.has_data:
+            if flag := _other_flag(announced, name, int(bits)):
+                return f"the same {name}.{flag} as this node, for a value with its bit as a number"
         case "class", name, classes.EXTRA, key if _has_field(announced, name, key):
             return f"{name} without the field {key}, which would hide an extra of that name"
     return ""
@@ -439,7 +442,9 @@ def _distinct_calls_in(batch: Command) -> list[Command]:
 
 @cached_by_features
 def _announced(features: frozenset[str]) -> _Announced:
-    found = _Announced({}, {}, recording.announced(features))
+    found = _Announced(
+        {}, {}, recording.announced(features), recording.WITHOUT_DATA not in features
+    )
     for feature in features:
         if feature.startswith(classes.FEATURE_PREFIX):
             name, parts = json.loads(feature.removeprefix(classes.FEATURE_PREFIX))

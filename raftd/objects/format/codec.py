@@ -620,7 +620,7 @@ class _Decoder:
                 if CARRIED in found:  # No member needs the classes in it.
                     defaults |= self._value(found[CARRIED])
                     if self._needs is not None and not applying.features.in_entry:
-                        self._needs |= _unrecorded_fields(found[CARRIED].encode())
+                        self._needs |= _needs_of_carried(found[CARRIED].encode())
                 if self._needs is None:
                     stored = instances.normalize(stored, defaults, schema, self._value)
                 else:  # It is new if it lacks a field, since a stored one would carry that.
@@ -676,8 +676,8 @@ class _Decoder:
         return instances.read(form, stored, schema, text_of, self._value)
 
 
-def _unrecorded_fields(data: bytes) -> set[Need]:
-    """Return the needs for fields that a member without them could not tell from attributes."""
+def _needs_of_carried(data: bytes) -> set[Need]:
+    """Return the needs for unnamed bits, and for fields that a member could take for attributes."""
     needs: set[Need] = set()
     if CLASS_BYTES in data:
         with suppress(ValueError, ImportError):  # A carried value need not be readable.
@@ -686,7 +686,7 @@ def _unrecorded_fields(data: bytes) -> set[Need]:
         need
         for need in needs
         if len(need) == 3 and (schema := applying.schemas.get(need[1]))
-        if schema.family in RECORDS and need[2] not in schema.parts
+        if need[0] == "bits" or (schema.family in RECORDS and need[2] not in schema.parts)
     }
 
 
