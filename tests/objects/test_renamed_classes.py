@@ -1,11 +1,11 @@
 """A class that is renamed without a declaration is refused."""
 
-from contextlib import suppress
-
 import pytest
 
+from raftd.objects.apply import recording
 from tests.objects.changes import renames
-from tests.objects.changes.cluster import Cluster, Program, Refused
+from tests.objects.changes.cluster import Cluster, Program
+from tests.objects.changes.renames import deploy, deploy_all
 
 pytestmark = pytest.mark.usefixtures("declared")
 
@@ -20,6 +20,12 @@ def test_an_undeclared_rename_is_refused(shape, history):
 @pytest.mark.parametrize("what", renames.RETURNS)
 def test_a_return_that_cannot_read_its_values_is_refused(what, history):
     renames.bring_back(what, history)
+
+
+@pytest.mark.parametrize("history", renames.NEWCOMERS)
+@pytest.mark.parametrize("what", renames.TAKEN)
+def test_a_part_cannot_return_while_a_value_has_its_place(what, history):
+    renames.take_back(what, history)
 
 
 def test_a_class_that_replaces_an_unused_one_is_recorded_from_the_first_member():
@@ -56,13 +62,6 @@ def release(*names, initial="pass", field="a"):
         f"import dataclasses, raftd\n{declared}"
         f"class Root(raftd.Replicated):\n def __init__(self): {initial}"
     )
-
-
-def deploy(cluster, node, source):
-    node.start(Program(source), node.checkpoint())
-    with suppress(Refused):  # The initial values wait.
-        cluster.prepare(node)
-    return node.machine.state
 
 
 def test_initial_values_wait_for_all_members_if_their_class_may_be_a_renamed_one():
@@ -124,3 +123,25 @@ def test_a_class_that_all_members_have_is_no_replacement():
     for node, own in zip(cluster.nodes, ["Web", "Web", "Worker"], strict=True):
         state = deploy(cluster, node, release(own) + "\n" + release("Job", field="b"))
     assert not state.schemas["Job"].is_replacement
+
+
+def test_a_class_that_once_lost_a_field_returns_with_the_first_member():
+    cluster = Cluster(release("Job", field="gone: int = 0; a"))
+    deploy_all(cluster, release("Job"))
+    deploy_all(cluster, release())
+    state = deploy(cluster, cluster.nodes[0], release("Job", initial="self.added = Job(5)"))
+    assert (state.schemas["Job"].is_retired, state.unstored) == (False, set())
+    deploy_all(cluster, release("Job", initial="self.added = Job(5)"))
+    assert [node.root.added.a for node in cluster.nodes] == [5, 5, 5]
+
+
+def test_a_change_that_passes_the_check_of_its_size_is_recorded():
+    source = release("Job", field="a_field_with_a_long_name: int = 0; a")
+    cluster = Cluster(source)
+    deploy_all(cluster, release("Job"))
+    node = cluster.nodes[0]
+    node.start(Program(source), node.checkpoint())
+    state, members = node.machine.state, [each.announced for each in cluster.nodes]
+    limit = next(size for size in range(1000) if not recording.outgrown(state, size))
+    assert recording.next_command(state, members, limit)
+    assert not recording.next_command(state, members, limit - 1)

@@ -442,9 +442,7 @@ def _distinct_calls_in(batch: Command) -> list[Command]:
 
 @cached_by_features
 def _announced(features: frozenset[str]) -> _Announced:
-    found = _Announced(
-        {}, {}, recording.announced(features), recording.WITHOUT_DATA not in features
-    )
+    found = _Announced({}, {}, recording.announced(features), recording.has_data(features))
     for feature in features:
         if feature.startswith(classes.FEATURE_PREFIX):
             name, parts = json.loads(feature.removeprefix(classes.FEATURE_PREFIX))

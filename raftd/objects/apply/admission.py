@@ -22,6 +22,7 @@ from raftd.objects.apply.inspection import (
 )
 from raftd.objects.apply.recording import OBJECT_PREFIX, if_slow, own_schemas, stored_schemas
 from raftd.objects.apply.samples import load_sample
+from raftd.objects.apply.succession import Succession
 from raftd.objects.format import classes, placeholders, schemas
 from raftd.objects.format.calls import join
 from raftd.objects.format.codec import TAG, Need, decode, encode, parse, parse_text, text_of
@@ -33,10 +34,10 @@ from raftd.objects.format.features import (
     using,
     using_schemas,
 )
-from raftd.objects.format.instances import Stored, normalize, tried
+from raftd.objects.format.instances import Stored, normalize, tried, unnamed_bits
 from raftd.objects.format.keys import corrected_key
 from raftd.objects.format.namespaces import members_of
-from raftd.objects.format.notes import EXACT, NAMES, VERSION
+from raftd.objects.format.notes import EXACT, VERSION
 from raftd.objects.format.schemas import Schema
 from raftd.objects.format.standard_types import DECIMAL_CONTEXT
 from raftd.objects.format.tables import STAMP, Table, sets_in
@@ -160,7 +161,8 @@ class _Admission(Inspection):
         if not (new := own.parts.keys() - schema.parts.keys()):
             return ""
         tests = [row_filter(name, f'"{field}":') for field in new]
-        later = {**self._recorded, name: schemas.successor(name, schema, [own]) or schema}
+        moved = Succession(self._recorded, [{name: own}]).successor(name, [own])
+        later = {**self._recorded, name: moved or schema}
 
         def trial(path: str, key: str, row: bytes) -> str:
             stored = new.intersection(chain(*fields_in(row[STAMP.size :], name)))
@@ -245,8 +247,7 @@ class _Admission(Inspection):
         named = sum(int(part.first or 0) for part in own.parts.values())
 
         def has_one(stored: Stored) -> bool:
-            flags = normalize(stored, {}, schema, json.loads).notes[NAMES]
-            return any(type(flag) is int and flag & named for flag in flags)
+            return bool(unnamed_bits(normalize(stored, {}, schema, json.loads)) & named)
 
         if changed and (where := self._find(name, has_one)):
             return (

@@ -13,9 +13,9 @@ from zlib import crc32
 from raftd.objects.apply import recording
 from raftd.objects.apply.persist import initial_values_command
 from raftd.objects.apply.recording import Features
+from raftd.objects.apply.succession import keeps_default
 from raftd.objects.format.calls import initialize_command, join
 from raftd.objects.format.features import SCHEMAS_VERSION, features_at
-from raftd.objects.format.schemas import keeps_default
 from raftd.objects.format.tables import DICT, OBJECT, STAMP, is_below, row_at
 from raftd.objects.state import shapes
 from raftd.objects.state.base import VIEWS

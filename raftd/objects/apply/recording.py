@@ -11,11 +11,11 @@ import threading
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
-from itertools import pairwise, permutations
+from itertools import pairwise, permutations, product
 from typing import Any, Final
 
-from raftd.objects.apply.arrivals import Arrivals
 from raftd.objects.apply.common_defaults import candidates
+from raftd.objects.apply.succession import Succession, follows
 from raftd.objects.format import classes, log, schemas
 from raftd.objects.format.calls import Command
 from raftd.objects.format.codec import TAG, decode_given, own_schema, parse_text, text_of
@@ -159,6 +159,10 @@ def features(state: State) -> set[str]:
     }
 
 
+def has_data(member: Features) -> bool:
+    return WITHOUT_DATA not in member
+
+
 @cached_by_features
 def announced(member: Features) -> dict[str, Schema]:
     """Return the schemas among the features of a member."""
@@ -180,10 +184,10 @@ def next_command(
     """Return the next command that records what all members have; None if that is done."""
     if any(WITHHELD in member for member in members):
         return None  # Its classes might not fit those of the others.
-    each = [announced(member) for member in members if WITHOUT_DATA not in member]
-    arrivals, changed = Arrivals(state.schemas, each), []
+    each = [announced(member) for member in members if has_data(member)]
+    succession, changed = Succession(state.schemas, each), []
     for name, having in sorted(candidates(each, state.schemas).items()) if each else ():
-        if (schema := arrivals.successor(name, having)) is None:
+        if (schema := succession.successor(name, having)) is None:
             if name not in state.schemas:
                 conflicts = (schemas.conflict(name, *pair) for pair in permutations(having, 2))
                 _warn_of_conflict(name, next(filter(None, conflicts), "give all the same class"))
@@ -232,8 +236,12 @@ def _warn_of_conflict(name: str, why: str) -> None:
 
 def outgrown(state: State, entry_bytes: int) -> str:
     """Return why a change of a recorded class cannot be recorded; empty if all can."""
-    for name, own in own_schemas(state, state.schemas).items():
-        schema = name in state.schemas and schemas.successor(name, state.schemas[name], [own])
+    own = own_schemas(state, state.schemas)
+    having = candidates([own], state.schemas)
+    # The notes of a schema are longest while another member lacks the class.
+    stages = Succession(state.schemas, [own, {}]), Succession(state.schemas, [own])
+    for name, stage in product(sorted(own.keys() & state.schemas.keys()), stages):
+        schema = stage.successor(name, having[name])
         if schema and (size := entry_size((name, schema.text()))) > entry_bytes:
             return (
                 f"the changed schema of {name} needs an entry of {size} bytes, and the limit is"
@@ -294,7 +302,7 @@ def _schemas_in(command: Command) -> dict[str, Schema]:
 
 def lacks(command: Command, member: Features) -> str:
     """Return what keeps a member from following the schemas of a command; empty if nothing."""
-    own = {} if WITHOUT_DATA in member else announced(member)
+    own = announced(member) if has_data(member) else {}
     for name, schema in _schemas_in(command).items():
         if name in own and (why := schemas.conflict(name, schema, own[name])):
             return f"the schema: {why}"
@@ -317,7 +325,7 @@ def record(transaction: ObjectTransaction, command: Command) -> None:
     mine = own_schemas(state, given)
     for name, schema in given.items():
         before = state.schemas.get(name)
-        if not schemas.follows(schema, before):
+        if not follows(schema, before):
             continue  # Another member has proposed it too.
         values = (text for part in schema.parts.values() for text in part.values())
         _check_values(f"[{','.join(values)}]")

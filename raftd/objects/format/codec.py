@@ -33,7 +33,7 @@ from raftd.objects.format.instances import Stored
 from raftd.objects.format.nesting import parse_without_stack
 from raftd.objects.format.notes import CARRIED, EXACT, VERSION
 from raftd.objects.format.placeholders import Unknown
-from raftd.objects.format.schemas import OPEN_MODEL, RECORDS, Schema, has_class
+from raftd.objects.format.schemas import FLAG, OPEN_MODEL, RECORDS, Schema, has_class
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet, in_order
 
 TAG: Final = "$raftd"
@@ -615,8 +615,6 @@ class _Decoder:
                 if self._needs is not None and schema.family == OPEN_MODEL:
                     extras = {*map(str, data.get(classes.EXTRA, ()))} - {*data, *defaults}
                     self._needs.update(("class", name, classes.EXTRA, key) for key in extras)
-                if self._needs is not None and (bits := instances.unnamed_bits(stored, schema)):
-                    self._needs.add(("bits", name, str(bits)))
                 if CARRIED in found:  # No member needs the classes in it.
                     defaults |= self._value(found[CARRIED])
                     if self._needs is not None and not applying.features.in_entry:
@@ -626,6 +624,8 @@ class _Decoder:
                 else:  # It is new if it lacks a field, since a stored one would carry that.
                     new = partial(instances.new_value, parse=self._value)
                     stored = instances.normalize(stored, defaults, schema.for_new_instances, new)
+                    if schema.family == FLAG and (bits := instances.unnamed_bits(stored)):
+                        self._needs.add(("bits", name, str(bits)))
                 payload = [name, stored.data]
             elif form is not None and rest:
                 data = {key: defaults[key] for key in form.names if key in defaults} | data

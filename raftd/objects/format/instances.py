@@ -7,7 +7,9 @@ none, as below cluster version 4, is written as this member has it.
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from decimal import DecimalException, localcontext
+from functools import reduce
 from itertools import chain, repeat
+from operator import or_
 from typing import Any, Final, NamedTuple
 
 from raftd.objects.format import carried, classes
@@ -60,10 +62,9 @@ def needs(form: classes.Form | None, stored: Stored) -> Iterable[str]:
     return () if form is None else map(str, form.needs(stored.data))
 
 
-def unnamed_bits(stored: Stored, schema: Schema) -> int:
-    """Return the bits of a flag that its sender had no name for; members may have one."""
-    flags = normalize(stored, {}, schema, int).notes[NAMES] if schema.family == FLAG else ()
-    return sum({flag for flag in flags if type(flag) is int})
+def unnamed_bits(normalized: Stored) -> int:
+    """Return the bits of a flag that its writer had no name for; members may have one."""
+    return reduce(or_, (flag for flag in normalized.notes[NAMES] if type(flag) is int), 0)
 
 
 def schema_for_writing(name: str) -> Schema | None:

@@ -10,7 +10,6 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from itertools import product
-from operator import attrgetter
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
@@ -71,18 +70,6 @@ class Part(NamedTuple):
         texts = self.first, self.default, self.unvalidated, self.written
         return [each for each in texts if each is not None]
 
-
-_DEFAULT: Final = (
-    "default",
-    "unvalidated",
-    "is_required",
-    "is_indirect",
-    "is_unstorable",
-    "is_fixed",
-    "is_class_value",
-    "must_be_passed",
-)
-_default_in: Final = attrgetter(*_DEFAULT)
 
 _USUAL: Final = list(Part._field_defaults.items())
 """Left out of the text, which each member announces for all parts of all classes."""
@@ -219,60 +206,6 @@ def id_of(recorded: Mapping[str, Schema]) -> str:
     """Return a checksum of `of_records`, of a fixed length; empty if there are none."""
     texts = of_records(recorded)
     return f"{crc32(json.dumps(texts).encode()):08x}" if texts else ""
-
-
-def successor(name: str, recorded: Schema | None, members: Sequence[Schema]) -> Schema | None:
-    """Return the next schema to record, given those of all members; None if there is none."""
-    members = [each for at, each in enumerate(members) if each not in members[:at]]
-    is_retired = not members
-    known = None if recorded is None or recorded.is_retired else recorded.parts
-    if members and all(each.parts == known for each in members):
-        return None
-    if recorded is None:
-        # Stored values may have any part that some member has.
-        parts = {key: part for member in members for key, part in member.parts.items()}
-        result = replace(members[0], parts=parts, number=1, cache={})
-    else:
-        parts = {key: _moved(key, part, members) for key, part in recorded.parts.items()}
-        for key, part in members[0].parts.items() if members else ():
-            if key not in parts and all(key in member.parts for member in members):
-                parts[key] = part._replace(is_added=True, is_implied=True, written=None)
-        if (parts, is_retired) == (recorded.parts, recorded.is_retired):
-            return None
-        number = recorded.number + 1
-        result = replace(recorded, parts=parts, number=number, is_retired=is_retired, cache={})
-    return None if any(conflict(name, result, member) for member in members) else result
-
-
-def follows(schema: Schema, recorded: Schema | None) -> bool:
-    """Return whether a schema may be recorded next: it must leave stored values their meaning."""
-    if recorded is None:
-        return schema.number == 1
-    kept = [(key, part.first) for key, part in schema.parts.items() if key in recorded.parts]
-    return (schema.family, schema.number - 1) == (recorded.family, recorded.number) and kept == [
-        (key, part.first) for key, part in recorded.parts.items()
-    ]
-
-
-def keeps_default(key: str, part: Part, members: Sequence[Schema]) -> bool:
-    """Return whether a recorded default must stay, because only some members have its field.
-
-    The others use it too, also to look up the items of a set.
-    """
-    return bool(part.default) and 0 < sum(key in each.parts for each in members) < len(members)
-
-
-def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
-    found = [member.parts[key] for member in members if key in member.parts]
-    if found and found.count(part) == len(found):
-        return part
-    if len({_default_in(each) for each in found}) == 1 and not keeps_default(key, part, members):
-        part = part._replace(**dict(zip(_DEFAULT, _default_in(found[0]), strict=True)))
-    # With a hash, stored keys rely on it.
-    if len({each.is_compared for each in found}) == 1 and not members[0].hashing:
-        part = part._replace(is_compared=found[0].is_compared)
-    aliases = tuple(sorted({alias for each in found for alias in each.aliases}))
-    return part._replace(is_retired=not found, aliases=aliases)
 
 
 def conflict(name: str, recorded: Schema, own: Schema, stored: Container[str] = ()) -> str:

@@ -34,22 +34,60 @@ HISTORIES = (
     "a newcomer stays",
     "a newcomer has left",
     "a member has missed the value",
+    "a member has replayed the log",
     "removed",
     "returned",
     "a canary",
 )
 
 
-def _deploy(cluster, source):
-    for node in cluster.nodes:
-        node.start(Program(source), node.checkpoint())
+def deploy(cluster, node, source):
+    """Restart one member with a release, and return its state."""
+    node.program.enter()
+    node.start(Program(source), node.checkpoint())
+    cluster.record(node)
+    with suppress(Refused):  # The initial values wait.
         cluster.prepare(node)
+    return node.machine.state
+
+
+def deploy_all(cluster, source):
+    for node in cluster.nodes:
+        deploy(cluster, node, source)
 
 
 def start_on_older_data(cluster, source):
     """Let a release pass the check of one member, as if all calls came after its saved state."""
     cluster.nodes[-1].announced = Node(Program(source), CLUSTER_VERSION).announced
     cluster.record(cluster.nodes[0])
+
+
+def _replay_and_propose(cluster, source):
+    """Let one member apply the whole log with a release, and propose the schemas from its data."""
+    first, _, last = cluster.nodes
+    last.start(Program(source), last.saved)
+    while last.is_up and last.applied < first.applied:
+        with suppress(Wrong):  # It may differ, as the manual says; the others must not follow it.
+            cluster.catch_up(last)
+    members = [each.announced for each in cluster.nodes]
+    command = last.is_up and last.machine._raftd_next_command(members)
+    last.is_up = False
+    first.program.enter()
+    if command:
+        cluster.propose(first, command)
+    cluster.record(first)
+
+
+def _try_elsewhere(cluster, source, history):
+    """Give a release to a node whose check does not see the stored value."""
+    if "newcomer" in history:
+        cluster.admit(source)
+    if "missed" in history:
+        start_on_older_data(cluster, source)
+    if "replayed" in history:
+        _replay_and_propose(cluster, source)
+    if "has left" in history:
+        cluster.dismiss()
 
 
 def replace(shape, history):
@@ -59,21 +97,15 @@ def replace(shape, history):
     node = cluster.nodes[0]
     cluster.call(node, "make")
     for source in releases[1:]:
-        _deploy(cluster, source)
+        deploy_all(cluster, source)
     if history in ("removed", "returned"):
-        _deploy(cluster, _SOURCE.format(""))
+        deploy_all(cluster, _SOURCE.format(""))
     if history == "returned":
-        _deploy(cluster, releases[-1])
+        deploy_all(cluster, releases[-1])
     if history == "a canary":  # A release with both classes is tried, and rolled back.
         for source in _SOURCE.format(SHAPES[shape][-1].replace("NAME", "New")) + releases[-1], None:
-            node.start(Program(source or releases[-1]), node.checkpoint())
-            cluster.prepare(node)
-    if "newcomer" in history:
-        cluster.admit(renamed)
-    if "missed" in history:
-        start_on_older_data(cluster, renamed)
-    if "has left" in history:
-        cluster.dismiss()
+            deploy(cluster, node, source or releases[-1])
+    _try_elsewhere(cluster, renamed, history)
     try:
         node.start(Program(renamed), node.checkpoint())
     except Refused as error:
@@ -104,7 +136,22 @@ RETURNS = {  # A release that stores a value, the next one, and one that could n
     "a field": (_HOLDER, _COUPON % "pass", _COUPON % "level: object = None"),
     "a version of hooks": (_MONEY + _SECOND, _MONEY, _STRICT + _SECOND),
 }
-NEWCOMERS = HISTORIES[:4]
+
+_RIGHT = """
+Right = raftd.storable(enum.IntFlag("Right", %r))
+def build(): return Right(3)
+"""
+_OPEN = """
+import pydantic
+@raftd.storable
+class Note(pydantic.BaseModel, extra="allow"): %s
+def build(): return Note(tag="x")
+"""
+TAKEN = {  # A release with a part, and one without it, which stores a value in that part's place.
+    "a flag whose bit is stored": (_RIGHT % "READ SHARE", _RIGHT % "READ"),
+    "a field that is an extra": (_OPEN % "tag: str = ''", _OPEN % "pass"),
+}
+NEWCOMERS = HISTORIES[:5]
 
 
 def bring_back(what, history):
@@ -113,17 +160,24 @@ def bring_back(what, history):
     node = cluster.nodes[0]
     cluster.call(node, "make")
     if what == "a field":  # The class of its value goes a release later.
-        _deploy(cluster, _SOURCE.format(_LEVEL % "A" + RETURNS[what][1]))
-    _deploy(cluster, second)
-    if "newcomer" in history:
-        cluster.admit(third)
-    if "missed" in history:
-        start_on_older_data(cluster, third)
-    if "has left" in history:
-        cluster.dismiss()
+        deploy_all(cluster, _SOURCE.format(_LEVEL % "A" + RETURNS[what][1]))
+    deploy_all(cluster, second)
+    _try_elsewhere(cluster, third, history)
     with suppress(Refused):
         node.start(Program(third), node.checkpoint())
         raise Wrong("the stored value has lost its meaning")
+
+
+def take_back(what, history):
+    having, lacking = map(_SOURCE.format, TAKEN[what])
+    cluster = Cluster(having)
+    node = cluster.nodes[0]
+    deploy_all(cluster, lacking)
+    cluster.call(node, "make")
+    _try_elsewhere(cluster, having, history)
+    with suppress(Refused):
+        node.start(Program(having), node.checkpoint())
+        raise Wrong("members would store the value differently")
 
 
 def trials():
@@ -132,3 +186,5 @@ def trials():
         yield f"an undeclared rename: {', '.join(case)}.", replace, case
     for case in product(RETURNS, NEWCOMERS) if CLUSTER_VERSION >= 4 else ():
         yield f"an unreadable return: {', '.join(case)}.", bring_back, case
+    for case in product(TAKEN, NEWCOMERS) if CLUSTER_VERSION >= 4 else ():
+        yield f"a return to a place in use: {', '.join(case)}.", take_back, case
