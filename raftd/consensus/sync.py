@@ -13,7 +13,7 @@ from collections.abc import Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from raft import ProgressState, StateRole
-from raftd.consensus.causes import Problem, write_refusal
+from raftd.consensus.causes import Cause, Problem, State, write_refusal
 from raftd.consensus.context import NodeContext
 from raftwire.limits import MEMBERS_MAX
 from raftwire.proto.peer_pb2 import LogReport
@@ -31,7 +31,7 @@ class Lag(NamedTuple):
 
     text: str
     blocks_commits: bool = True  # False if it has the entries, or may have them.
-    failure: Problem | None = None  # None if it catches up by itself.
+    failure: Problem | None = None  # None if it catches up by itself. It may be the leader's.
 
 
 class _Sample(NamedTuple):
@@ -179,6 +179,25 @@ class Sync:
             advice or "correct that; the leader sends the snapshot again by itself",
         )
         self._snapshot_failures[member] = failure, self._position(member)
+
+    def snapshot_unavailable(self, member: int, reason: str, advice: str) -> None:
+        """Record why this leader has no snapshot for ``member``."""
+        what = f"cannot provide a snapshot: {reason}"
+        failure = Problem(Cause.MEMBER_LAGGING, State.DEGRADED, what, advice, self._raft.id)
+        self._snapshot_failures[member] = failure, self._position(member)
+
+    def snapshot_available(self, member: int) -> None:
+        """Record that this leader has a snapshot for ``member``."""
+        if self._is_unserved(member):
+            del self._snapshot_failures[member]
+
+    def unserved(self) -> list[int]:
+        """Return the members for which this leader cannot provide a snapshot."""
+        return list(filter(self._is_unserved, sorted(self._snapshot_failures)))
+
+    def _is_unserved(self, member: int) -> bool:
+        failure = self.snapshot_failure(member)
+        return failure is not None and failure.member == self._raft.id
 
     def snapshot_accepted(self, member: int) -> None:
         """Record that ``member`` has begun to receive a snapshot."""

@@ -157,7 +157,7 @@ def lag_advice(facts: Facts, member: int) -> str:
     """Return the advice for a member that lags."""
     lag = facts.lagging[member]
     if lag.failure:
-        return f"on node {member}: {lag.failure.advice}"
+        return f"on node {lag.failure.member or member}: {lag.failure.advice}"
     if member == facts.leader != facts.node_id and not lag.blocks_commits:
         # Only its reports are late: on a thin link they wait after its entries.
         return (

@@ -4,7 +4,7 @@ Once a second, each member reports whether it refuses writes, its wall clock, a 
 applied state, and which members it reaches. These reports are used in four ways:
 
 * One full disk does not stop the cluster. A full leader hands over leadership, and a full follower
-  still forwards its clients' writes.
+  still forwards its clients' writes. A leader also hands over if it cannot provide a snapshot.
 * In a partial partition, a member that reaches more members than the leader takes over, so that
   fewer members are left without a leader.
 * `raftd.duties.witnesses` compares the digests.
@@ -36,6 +36,8 @@ _EXTRA_REPORT_SECONDS: Final = 0.05
 """First delay between the extra reports after a change; it doubles each time."""
 _HANDOVER_CHECKS: Final = 3
 """Checks to wait before handing over, because peers connect to a restarted node one by one."""
+_RETRY_SUCCESSOR_SECONDS: Final = 300.0
+"""Time before a voter is asked again to lead for the same snapshot. All disks may be as small."""
 _ROLL_CALL_VERSION: Final = 3
 """The cluster version from which all members answer a roll call."""
 
@@ -77,6 +79,8 @@ class Conditions:
             0  # Consecutive checks in which another member was better connected.
         )
         self._reports: dict[int, _Report] = {}
+        # When each was asked to lead, by the member that needs a snapshot and its applied index.
+        self._successors: dict[tuple[int, int, int], float] = {}
         self._witnesses = witnesses
         witnesses.send_reports = lambda: self.send_reports()  # noqa: PLW0108  (it is replaced)
         # The latest roll call, as term and number, and the members whose reports have named it.
@@ -227,6 +231,23 @@ class Conditions:
             self._hand_over(self._own_refusal.text, self._fresh_reports().keys() - refusals.keys())
         elif self._outranked_checks >= _HANDOVER_CHECKS:
             self._hand_over("it reaches more members", better - refusals.keys())
+        elif self._node.is_leader:
+            for member in self._node.cluster.sync.unserved():
+                self._hand_over_for_snapshot(member, refusals)
+
+    def _hand_over_for_snapshot(self, member: int, refusals: Container[int]) -> None:
+        """Let a voter that is in sync try to give a member its snapshot."""
+        now, applied = self._loop.time(), self._last_report(member).condition.applied
+        since, lagging = now - _RETRY_SUCCESSOR_SECONDS, self._node.cluster.sync.lagging(())
+        self._successors = {key: at for key, at in self._successors.items() if at > since}
+        candidates = {
+            peer_id
+            for peer_id, unreached in self.unreached().items()
+            if peer_id not in refusals and peer_id not in lagging and member not in unreached
+            if peer_id != member and (peer_id, member, applied) not in self._successors
+        }
+        if target := self._hand_over(f"it cannot provide a snapshot for node {member}", candidates):
+            self._successors[target, member, applied] = now
 
     def _check_disk(self) -> bool:
         """Find out whether this node refuses writes; return False if it has failed."""
@@ -309,10 +330,11 @@ class Conditions:
                 )
         return None
 
-    def _hand_over(self, reason: str, candidates: Container[int]) -> None:
-        """Transfer leadership to the best of ``candidates``, if there is a suitable one."""
+    def _hand_over(self, reason: str, candidates: Container[int]) -> int:
+        """Transfer leadership to the best of ``candidates``; return it, or 0 if none is asked."""
         node = self._node
-        target = node.cluster.best_successor(candidates)
-        if target and not node.raft.lead_transferee:
+        target = 0 if node.raft.lead_transferee else node.cluster.best_successor(candidates)
+        if target:
             self._node.log.warning("handing leadership over", to=target, reason=reason)
             node.call(lambda: node.raw.transfer_leader(target))
+        return target

@@ -89,6 +89,8 @@ def _check_snapshots(arguments: Arguments) -> int:
             continue  # Written by a later release; the node does not use it.
         except SnapshotDamaged as error:
             problems.append(f"snapshot {path.name}: {error}")
+        except OSError as error:  # That of a read does not name the file.
+            raise OSError(error.errno, error.strerror, str(path)) from None
         else:
             intact += 1
     if problems:

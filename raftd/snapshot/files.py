@@ -91,15 +91,10 @@ class SnapshotFile:
     header: SnapshotHeader
 
     def is_intact(self) -> bool:
-        """Return whether the file is still readable, and matches its hash. Blocks."""
+        """Return whether the file matches its hash; OSError if it cannot be read. Blocks."""
         # Hashing releases the GIL; decoding the records would compete with the event loop.
         with open(self.path, "rb") as stream:
-            try:
-                return hashlib.file_digest(stream, "sha256").digest() == self.sha256
-            except OSError as error:
-                if not _is_of_file(error):
-                    raise
-                return False
+            return hashlib.file_digest(stream, "sha256").digest() == self.sha256
 
     def message(self) -> Snapshot:
         """Return the Raft Snapshot message for this file; its data is a `SnapshotManifest`."""
@@ -141,13 +136,8 @@ def index_of(snapshot_id: str) -> int:
     return int(snapshot_id.partition("-")[0])
 
 
-_FILE_ERRORS: Final = {"ENOENT", "EACCES", "EPERM", "EIO", "ELOOP", "ESTALE", "EUCLEAN", "EBADMSG"}
-"""Errors of one file. The last two stand for a corrupt inode, and not every system has them."""
-
-
-def _is_of_file(error: OSError) -> bool:
-    """Return whether a new file may cure an error, unlike a lack of descriptors or memory."""
-    return errno.errorcode.get(error.errno or 0) in _FILE_ERRORS
+_SHORTAGES: Final = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN}
+"""Errors of the process or the host. A new file may cure any other."""
 
 
 def _is_gone(path: Path) -> bool:
@@ -285,6 +275,8 @@ class SnapshotStore:
         """Returns whether a file is of this node's state; `latest` returns no other."""
         self.on_damaged: Callable[[SnapshotFile, str], None] = lambda file, reason: None
         """Called for each file that `remove_damaged` deletes."""
+        self.on_unreadable: Callable[[SnapshotFile, OSError], None] = lambda file, error: None
+        """Called for each file that is deleted because it cannot be opened or read."""
         self.on_undeletable: Callable[[OSError], None] = lambda error: None
         """Called for each file that is of no more use, but cannot be deleted."""
         # Unreadable files. They are left in place for the operator.
@@ -397,8 +389,10 @@ class SnapshotStore:
 
     def _remove_if_inaccessible(self, file: SnapshotFile, error: OSError) -> bool:
         """Delete a snapshot if the error is its own; return whether it is."""
-        if not _is_of_file(error):
+        if error.errno in _SHORTAGES:
             return False
+        if error.errno != errno.ENOENT:
+            self.on_unreadable(file, error)
         self.discard(file)
         return True
 
@@ -407,11 +401,10 @@ class SnapshotStore:
         try:
             if data := stream.read(size):
                 return data
-            reason = "it has become shorter"
         except OSError as error:
-            if not _is_of_file(error):
-                raise
-            reason = error.strerror or str(error)
+            self._remove_if_inaccessible(file, error)
+            raise OSError(f"{file.path} cannot be read: {error.strerror or error}") from error
+        reason = "it has become shorter"
         self.remove_damaged(file, reason)
         raise OSError(f"{file.path} is damaged: {reason}")
 

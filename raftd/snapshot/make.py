@@ -4,10 +4,9 @@ The records come from a view (``KeyValueStore.view``), which later writes do not
 """
 
 import asyncio
-import errno
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft import InvariantViolation
 from raftd.consensus.flush import Threads
@@ -18,6 +17,7 @@ from raftd.failpoints import hit
 from raftd.snapshot.files import PartialFile, SnapshotFile, SnapshotStore
 from raftd.snapshot.format import FAMILIES, SnapshotHeader, StreamWriter
 from raftd.state_machine.applier import Applier
+from raftd.storage.host_faults import HostFault, explain
 from raftd.storage.kvstore import StoreError
 from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
 from raftd.telemetry.timing import now_ms
@@ -25,6 +25,13 @@ from raftwire.errors import AdminError, Code
 
 RETRY_SECONDS: Final = 10.0
 """Delay before retrying a failed snapshot for a member, which asks again at every heartbeat."""
+
+
+class Failure(NamedTuple):
+    """Why a node has no snapshot to give, and what to do on its host."""
+
+    reason: str
+    advice: str
 
 
 def header_of(log_store: LogStore, applier: Applier, created_ms: int = 0) -> SnapshotHeader:
@@ -88,6 +95,9 @@ class SnapshotMaker:
         self._abandoned: asyncio.Task[SnapshotFile] | None = None
         self._index = 0
         self._make_after = 0.0
+        self._failure: Failure | None = None  # It holds until then.
+        self._has_lost_file = False  # Since the last one was made.
+        self._replacement = ""  # The id of the last one, if it was made after such a loss.
         # The index and the total bytes written at the last snapshot.
         newest = files.latest()
         self._last_index = newest.header.index if newest else BOOTSTRAP_INDEX
@@ -152,16 +162,37 @@ class SnapshotMaker:
             file = await self._made()
             return file if file.header.index >= wanted else await self._made()
         except OSError as error:
-            # `_require_space` gives no number.
-            is_full = error.errno in (None, errno.ENOSPC, errno.EDQUOT)
-            remedy = "free space in the data directory of" if is_full else "correct that on"
+            reason, advice = self._explain(error)
             raise AdminError(
                 Code.QUOTA,
-                f"the snapshot could not be written: {error.strerror or error}",
-                hint=f"{remedy} node {self._node.id}, or ask another",
+                reason,
+                hint=f"on node {self._node.id}: {advice}",
                 # A client would otherwise repeat it in silence, and fill the disk each time.
                 retryable=False,
             ) from None
+
+    async def verified(self) -> SnapshotFile:
+        """Like `fresh`, but read an existing file before it is returned."""
+        if (newest := self._files.latest(self._applier.index)) is not None:
+            try:
+                await self._files.remove_if_damaged(newest, self._threads.run)
+            except OSError as error:
+                raise AdminError(
+                    Code.QUOTA,
+                    f"{newest.path} cannot be read: {error.strerror}",
+                    hint=f"on node {self._node.id}: {explain(error).advice}",
+                    retryable=False,
+                ) from None
+        return await self.fresh(None if newest is None else newest.header.index)
+
+    def _explain(self, error: OSError) -> Failure:
+        # `_require_space` gives no number.
+        is_full = error.errno is None or explain(error) is HostFault.DISK_FULL
+        return Failure(
+            f"the snapshot could not be written to {self._files.directory}:"
+            f" {error.strerror or error}",
+            "free space in the data directory" if is_full else explain(error).advice,
+        )
 
     async def _made(self) -> SnapshotFile:
         """Wait for `make`, which goes on if the caller is cancelled."""
@@ -198,6 +229,8 @@ class SnapshotMaker:
             raise
         self._files.keep = self._config.snapshot_keep
         self._files.add(file)
+        self._replacement = file.id if self._has_lost_file else ""
+        self._failure, self._has_lost_file = None, False
         hit("snapshot.made")
         took_ms = int((self._node.loop.time() - started) * 1000)
         self._node.log.info("snapshot made", index=file.header.index, bytes=file.size, ms=took_ms)
@@ -208,9 +241,10 @@ class SnapshotMaker:
         min_free = self._config.min_free_disk
         free = self._store.kv.free_bytes()
         if free < size + min_free:
+            needed = f"it needs about {size} more bytes; " if size else ""
             raise OSError(
-                f"it needs about {size} more bytes, the disk has {free} free, and {min_free} must"
-                " stay free (--min-free-disk)"
+                f"{needed}the disk has {free} bytes free, and {min_free} must stay free"
+                " (--min-free-disk)"
             )
 
     def _on_done(self, task: asyncio.Task[SnapshotFile]) -> None:
@@ -221,17 +255,29 @@ class SnapshotMaker:
         if isinstance(error, OSError) and not isinstance(error, StoreError):
             # Only the file is lost; the state is unaffected.
             self._node.log.error("snapshot not made", reason=str(error))
-            self._make_after = self._node.loop.time() + RETRY_SECONDS
+            self._pause(self._explain(error))
         elif error is not None:
             self._node.fail(error)
         elif self._node.is_leader:
             # Waiting followers are offered the snapshot when they answer this heartbeat.
             self._node.call(self._node.raw.ping)
 
-    def ask(self) -> None:
-        """Start a snapshot for a member, unless an attempt has just failed."""
-        if self._node.loop.time() >= self._make_after:
-            self.make()
+    def lost(self, file: SnapshotFile, reason: str, fault: HostFault) -> None:
+        """Note that a file could not be read back. After two in a row, the disk is at fault."""
+        self._has_lost_file = True
+        if file.id == self._replacement:
+            text = f"new files in {self._files.directory} cannot be read back: {reason}"
+            self._pause(Failure(text, fault.advice))
+
+    def _pause(self, failure: Failure) -> None:
+        self._failure, self._make_after = failure, self._node.loop.time() + RETRY_SECONDS
+
+    def ask(self) -> Failure | None:
+        """Start a snapshot for a member; or return why an attempt has just failed."""
+        if self._failure is not None and self._node.loop.time() < self._make_after:
+            return self._failure
+        self.make()
+        return None
 
     def installed(self) -> None:
         """Restart the count to the next periodic snapshot, after installing a received one."""

@@ -26,6 +26,7 @@ from raftd.failpoints import hit
 from raftd.snapshot.files import SnapshotFile, SnapshotStore
 from raftd.snapshot.install import Stager
 from raftd.snapshot.make import SnapshotMaker
+from raftd.storage.host_faults import explain
 from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
 from raftwire._folders import sync_dir
@@ -189,15 +190,24 @@ class Repair:
             sync_dir(path.parent)
             sync_dir(path.parent.parent)
 
-        try:
-            file = await self._intact_snapshot()
-            await self._threads.run(partial(move, file))
-        except OSError as error:
-            raise AdminError(
+        def refusal(error: OSError, hint: str) -> AdminError:
+            return AdminError(
                 Code.PRECONDITION,
                 f"the state of node {self._node.id} cannot be saved as {path}, so it was not"
                 f" replaced: {error.strerror}",
-                hint=f"{path.parent} must be a folder that the node can write to, on the same file"
+                hint=hint,
+            )
+
+        try:
+            file = await self._intact_snapshot()
+        except OSError as error:
+            raise refusal(error, explain(error).advice) from None
+        try:
+            await self._threads.run(partial(move, file))
+        except OSError as error:
+            raise refusal(
+                error,
+                f"{path.parent} must be a folder that the node can write to, on the same file"
                 f" system as {self._files.directory}",
             ) from None
         hit("repair.saved")

@@ -122,7 +122,9 @@ class Sender:
                 self._log.warning("snapshot not sent", to=to, reason=reason)
                 # The member may have caught up meanwhile, or only its answer was lost.
                 progress = self._raft.prs.get(to)
-                if progress is not None and progress.state is ProgressState.Snapshot:
+                waits = progress is not None and progress.state is ProgressState.Snapshot
+                # The loss of the file is no fault of the member.
+                if waits and self._files.find(self._unfinished.get(to, "")):
                     self._sync.snapshot_failed(to, reason)
                 # Back off: the peer has just refused, or is unreachable.
                 failures = self._failures[to] = min(self._failures.get(to, 0) + 1, _FAILURES_MAX)
@@ -198,7 +200,6 @@ class Sender:
                 except ConnectionResetError:
                     if not ended.done():
                         raise
-                self._failures.pop(message.to, None)
                 answer = await self._answer(dialer, answers)
                 while answer.HasField("resume"):
                     # A keepalive: the receiver is verifying and installing the file.

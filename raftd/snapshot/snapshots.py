@@ -25,6 +25,7 @@ from raftd.snapshot.make import SnapshotMaker
 from raftd.snapshot.receive import Receiver, SnapshotSession
 from raftd.snapshot.repair import Repair
 from raftd.snapshot.send import Dial, Sender
+from raftd.storage.host_faults import HostFault, explain
 from raftd.storage.unverified import load_unverified, write_unverified
 from raftd.telemetry.timing import now_ms
 from raftd.transport.inbound import Connection
@@ -51,9 +52,7 @@ class Snapshots:
         self.files = files = SnapshotStore(directory, node.config.snapshot_keep, cluster_id)
         for path in files.damaged:
             node.log.warning("snapshot damaged", file=str(path), reason="it is not offered")
-        files.on_damaged = lambda file, reason: node.log.error(
-            "snapshot damaged", file=str(file.path), reason=reason
-        )
+        files.on_damaged, files.on_unreadable = self._on_damaged, self._on_unreadable
         files.on_undeletable = lambda error: node.log.warning(
             "old snapshot not deleted", reason=str(error)
         )
@@ -85,8 +84,8 @@ class Snapshots:
         self._releases: dict[int, Timer] = {}  # Of the files of interrupted repairs, by member.
         self._requests: dict[int, object] = {}  # Identifies each member's last one for a repair.
         self._served: dict[int, object] = {}  # The last of them that has begun a transfer.
-        self.fresh, self.send = self._maker.fresh, self._sender.send
-        self.transfers = self._sender.transfers
+        self.fresh, self.verified = self._maker.fresh, self._maker.verified
+        self.send, self.transfers = self._sender.send, self._sender.transfers
         self._store.snapshot_provider = self._provide
 
     @property
@@ -106,6 +105,15 @@ class Snapshots:
         if self._unverified and not self._receiver.busy:
             self._verify_files()
         self._maker.consider()
+
+    def _on_damaged(self, file: SnapshotFile, reason: str) -> None:
+        self._node.log.error("snapshot damaged", file=str(file.path), reason=reason)
+        self._maker.lost(file, reason, HostFault.DISK_ERROR)
+
+    def _on_unreadable(self, file: SnapshotFile, error: OSError) -> None:
+        reason = error.strerror or str(error)
+        self._node.log.error("snapshot unreadable", file=str(file.path), reason=reason)
+        self._maker.lost(file, reason, explain(error))
 
     def _is_own(self, file: SnapshotFile) -> bool:
         """Return whether a file is of this node's state: one that was not installed may not be."""
@@ -160,10 +168,13 @@ class Snapshots:
         file = self._sender.unfinished(to, at_least) or self.files.latest(at_least)
         # A member refuses a snapshot whose configuration does not include it.
         if file is None or to not in member_ids(file.header.conf_state):
-            self._maker.ask()
-        elif self._witnesses.may_send(file.header.index, to):
-            return file.message()
-        raise SnapshotTemporarilyUnavailable
+            if (failure := self._maker.ask()) is not None:
+                self._node.cluster.sync.snapshot_unavailable(to, *failure)
+            raise SnapshotTemporarilyUnavailable
+        self._node.cluster.sync.snapshot_available(to)
+        if not self._witnesses.may_send(file.header.index, to):
+            raise SnapshotTemporarilyUnavailable
+        return file.message()
 
     async def compared(self, file: SnapshotFile | None = None) -> SnapshotFile:
         """Wait a moment until a snapshot was compared with the other members' states; return it.

@@ -87,6 +87,7 @@ _BY_KIND: Final = {
         "snapshot not sent": "A transfer failed and will be retried.",
         "snapshot not installed": "A leader's snapshot was refused; it tries again.",
         "snapshot damaged": "A file has changed since it was written; it is not sent.",
+        "snapshot unreadable": "A file cannot be opened or read; a new one replaces it.",
         "sending snapshot": "A member needs entries that were dropped.",
         "no snapshot came: entries are appended again": "A snapshot request timed out.",
         "asking for a snapshot with the configuration": "The log does not say who the members are.",

@@ -67,7 +67,7 @@ class DataService(HandlerGroup):
         started = self._node.loop.time()
         try:
             async with asyncio.timeout(seconds_of(request)):
-                file = await self._member.snapshots.fresh()
+                file = await self._member.snapshots.verified()
         except TimeoutError:
             raise AdminError(
                 Code.TIMEOUT,

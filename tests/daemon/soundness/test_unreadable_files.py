@@ -67,7 +67,8 @@ def test_the_next_backup_succeeds(damage, short_dir):
         first = on(node, "snapshot", "save", str(short_dir / "first"))
         raftctl("snapshot", "save", short_dir / "second", node=node)
         # After a further entry, the first backup would not have used the damaged file.
-        assert first.code == 0 or logged(node, "snapshot damaged")
+        event = "snapshot damaged" if damage is truncate else "snapshot unreadable"
+        assert first.code == 0 or logged(node, event)
 
 
 def test_a_repair_saves_the_state():

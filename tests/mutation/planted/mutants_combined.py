@@ -337,3 +337,10 @@ plant(
     (f"{_LOST}.heard", "self._commit_removal()", "pass"),
     needs=_test("the_survivors_serve", "interrupted_changes"),
 )
+plant(
+    "combined-leader-without-snapshot-stays",
+    "a leader that cannot write a snapshot keeps leading, and a member never catches up",
+    "liveness",
+    ("raftd.duties.conditions:Conditions.start", "self._node.cluster.sync.unserved()", "()"),
+    needs=_with("snapshots"),
+)

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import errno
+import random
+from contextlib import ExitStack
 from functools import partial
+from unittest.mock import patch
 
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftwire import kv
@@ -110,7 +114,14 @@ class ReadLeases(Mechanism):
 
 
 class Snapshots(Mechanism):
-    """Logs are compacted, often while a member is away, so that it needs a snapshot."""
+    """Logs are compacted, often while a member is away, so that it needs a snapshot.
+
+    A node may have free space for its log, but not for a snapshot. Another voter then sends one.
+    """
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._disks, self._small_disks = random.Random(run.seed), ExitStack()
 
     def before_storm(self):
         if self.rng.random() < 0.5:
@@ -123,8 +134,37 @@ class Snapshots(Mechanism):
             self._compact()
 
     def calm(self):
+        self._small_disks.close()
         if self.rng.random() < 0.5:
             self._compact()
+
+    def check(self):
+        run, world, conf = self.run, self.world, self.world.checker.conf
+        leader, voters = world.leader(), sorted(conf.voters)
+        is_sound = not (world.has_gone_wrong or any(n.mistakes for n in world.nodes.values()))
+        is_stable = not conf.joint and len(run.responsive(voters)) == len(voters) >= 3
+        if not (leader and is_sound and is_stable) or self._disks.random() > 0.2:
+            return
+        away = self._disks.choice([voter for voter in voters if voter != leader.id])
+        run.tell(f"kill {away}")
+        run.kill(away)
+        run.require_service("liveness", 20, f"although only node {away} is down")
+        self._compact()
+        self._shrink_disk(leader)
+        run.mend(away)
+        floor = world.checker.committed
+        if not run.wait(
+            20 * run.election_ms,
+            lambda: world.nodes[away].applied >= floor or world.checker.conf != conf,
+        ):
+            raise run.violation("liveness", f"no voter sends node {away} a snapshot")
+        self._small_disks.close()
+
+    def _shrink_disk(self, node):
+        self.run.tell(f"node {node.id} has no space for a snapshot")
+        full = OSError(errno.ENOSPC, "No space left on device")
+        failing = patch.object(node.snapshots._maker, "_require_space", side_effect=full)
+        self._small_disks.enter_context(failing)
 
     def _keep_away(self, milliseconds):
         if (node := self.some_node()) is not None:
@@ -137,6 +177,8 @@ class Snapshots(Mechanism):
     def _bring_back(self, node_id):
         """Start a node; any of the others may have to send the snapshot."""
         run, leader = self.run, self.world.leader()
+        if leader in self.running() and self._disks.random() < 0.2:
+            self._shrink_disk(leader)
         if leader in self.running() and self.rng.random() < 0.5:
             successor = self.rng.choice(self.running()).id
             run.tell(f"transfer from {leader.id} to {successor}")

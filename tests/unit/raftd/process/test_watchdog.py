@@ -160,6 +160,23 @@ def leader_of_three() -> tuple[MagicMock, Conditions]:
     )
 
 
+@pytest.mark.parametrize("obstacle", ["", "lags", "is full", "does not reach it"])
+def test_a_leader_without_a_snapshot_asks_an_able_voter_once(obstacle):
+    async def run():
+        node, conditions = leader_of_three()
+        node.cluster.sync.unserved.return_value = [3]
+        node.cluster.sync.lagging.return_value = {2, 3} if obstacle == "lags" else {3}
+        reaches = [1] if "reach" in obstacle else [1, 3]
+        conditions.heard(2, Condition(reaches=reaches, refusal="full" * ("full" in obstacle)))
+        for applied in (5, 5, 9, 9):  # It has caught up once, and needs another.
+            conditions.heard(3, Condition(reaches=[1, 2], applied=applied))
+            conditions.start()
+            conditions.stop()
+        return [call.args[0] for call in node.raw.transfer_leader.call_args_list]
+
+    assert asyncio.run(run()) == ([] if obstacle else [2, 2])
+
+
 @pytest.mark.parametrize(("reached", "hands_over"), [([1, 2], True), ([1], False), ([2], False)])
 def test_a_leader_hands_over_to_a_member_that_reaches_more(
     reached: list[int], hands_over: bool

@@ -1,7 +1,7 @@
 """Health learns of a failed transfer only if the member still needs the snapshot."""
 
 import asyncio
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
@@ -12,11 +12,30 @@ from raftd.snapshot.format import SnapshotDamaged
 from raftd.snapshot.receive import Receiver
 from raftd.snapshot.send import Sender
 from raftwire.errors import AdminError, Code
+from raftwire.peer import PeerFrame
 from tests.unit.raftd.snapshot import test_snapshot as snapshots
 from tests.unit.raftd.snapshot.test_snapshot_space import log_near, session_offering
 
 
-@pytest.mark.parametrize("member", ["waits", "replicates", "has left"])
+def test_a_refusal_after_the_last_chunk_lengthens_the_pause(tmp_path):
+    files, node = SnapshotStore(tmp_path), Mock()
+    file = snapshots.made(files, *snapshots.node())
+    node.config.heartbeat = 1
+    answers = [PeerFrame(resume={"offset": file.size}), PeerFrame(done={"error": "full"})]
+
+    async def run():
+        sender = Sender(node, files, Mock(lineage=list), AsyncMock(return_value=Mock()), Mock())
+        sender._answer = AsyncMock(side_effect=answers * 3)
+        for _ in range(3):
+            await sender._run(Message(to=2, snapshot=file.message()))
+
+    with patch("asyncio.sleep") as sleep:
+        asyncio.run(run())
+    assert node.log.warning.call_args.kwargs["reason"] == "full"
+    assert [call.args[0] for call in sleep.call_args_list] == [1, 2, 4]
+
+
+@pytest.mark.parametrize("member", ["waits", "replicates", "has left", "gets a bad file"])
 def test_a_leader_reports_a_failure_only_while_the_member_waits(member):
     node, progress = Mock(), Progress(1, 8)
     node.config.heartbeat, node.raft.prs = 0, {2: progress}
@@ -32,6 +51,7 @@ def test_a_leader_reports_a_failure_only_while_the_member_waits(member):
     async def run():
         sender = Sender(node, *(Mock() for _ in range(4)))
         sender._send = fail
+        sender._files.find.return_value = None if "bad" in member else Mock()
         await sender._run(Message(to=2))
 
     asyncio.run(run())

@@ -152,17 +152,30 @@ def test_a_loop_of_links_counts_as_a_deleted_file(tmp_path):
     assert files.list() == []
 
 
-@pytest.mark.parametrize("number", [errno.EIO, errno.EBADMSG, errno.ESTALE, errno.ENOMEM])
+@pytest.mark.parametrize("number", [errno.EIO, errno.EBADMSG, errno.ENODATA, errno.ENOMEM])
 def test_a_file_that_cannot_be_read_is_replaced_if_it_is_the_cause(tmp_path, number):
     files = SnapshotStore(tmp_path)
     file = snapshots.made(files, *snapshots.node())
     error, stays = OSError(number, "failed"), number == errno.ENOMEM
-    outcome = pytest.raises(OSError, match="failed") if stays else nullcontext()
-    with patch("hashlib.file_digest", side_effect=error), outcome:
-        assert not file.is_intact()
-    with pytest.raises(OSError, match="failed"):
+    files.on_damaged = Mock()
+    with pytest.raises(OSError, match="cannot be read: failed"):
         files.read_chunk(file, Mock(read=Mock(side_effect=error)), 100)
     assert files.list() == [file] * stays
+    files.on_damaged.assert_not_called()
+
+
+@pytest.mark.parametrize("number", [0, errno.EBADMSG, errno.ENODATA, errno.ENOMEM])
+def test_an_existing_file_is_read_before_it_counts_as_created(tmp_path, number):
+    files = SnapshotStore(tmp_path)
+    file = snapshots.made(files, *snapshots.node())
+    replica, new = Mock(applier=Mock(index=file.header.index)), Mock(header=file.header)
+    maker = SnapshotMaker(Mock(), replica, files, Mock(run=asyncio.to_thread))
+    maker._made = AsyncMock(return_value=new)
+    failing = patch("hashlib.file_digest", side_effect=OSError(number, "failed"))
+    outcome = pytest.raises(AdminError, match="failed") if number == errno.ENOMEM else nullcontext()
+    with failing if number else nullcontext(), outcome:
+        assert asyncio.run(maker.verified()) == (new if number else file)
+    assert file.path.exists() == (number in (0, errno.ENOMEM))
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EACCES, errno.EMFILE])
