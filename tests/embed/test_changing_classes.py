@@ -163,6 +163,35 @@ def test_health_and_doctor_name_a_member_whose_code_makes_calls_be_refused(start
         cluster.wait_for(lambda id=id: missing_code(cluster.node(id)) == [])
 
 
+def test_they_also_name_a_member_whose_class_lacks_a_field(start):
+    declare("name")
+    cluster = start(raftd.ReplicatedSet, 3)
+    cluster.sync()
+    job = declare("name", ("owner", str, ""))
+    cluster.restart(1), cluster.restart(2)
+    cluster.sync()
+    refused(cluster[1].add, job("backup", "me"))
+    text = "calls are refused: the code of node 3 lacks Job.owner"
+    cluster.wait_for(lambda: missing_code(cluster.node(2)) == [text])
+    assert text in run_ctl("-s", str(cluster.socket(2)), "--json", "doctor").out
+    cluster.restart(3)
+    cluster.wait_for(lambda: missing_code(cluster.node(2)) == [])
+
+
+def test_a_preview_names_a_field_that_a_new_learner_lacks(start, short_dir):
+    declare("name", ("owner", str, ""))
+    cluster, address = start(raftd.ReplicatedSet), f"127.0.0.1:{free_port()}"
+    cluster.sync()
+    declare("name")
+    options = {"listen": address, "data_dir": short_dir / "2", "join": [cluster.peers[1]]}
+
+    def warnings():
+        return "".join(cluster.node(1).client.member_add_learner(2, address, dry_run=True).warnings)
+
+    with raftd.BlockingNode(2, state_machine=raftd.ReplicatedSet(), **options):
+        wait_for("the preview", lambda: "node 2 lacks Job.owner" in warnings())
+
+
 @pytest.mark.parametrize(
     ("objects", "lacks"),
     [({}, "the state machine 'shop'"), ({"shop": Shop}, "Shop2.bonus()"), ({"shop": Shop2}, "")],

@@ -24,8 +24,9 @@ def test_a_return_that_cannot_read_its_values_is_refused(what, history):
 
 @pytest.mark.parametrize("history", renames.NEWCOMERS)
 @pytest.mark.parametrize("what", renames.TAKEN)
-def test_a_part_cannot_return_while_a_value_has_its_place(what, history):
-    renames.take_back(what, history)
+@pytest.mark.parametrize("is_whole", [False, True])
+def test_a_part_cannot_return_while_a_value_has_its_place(what, history, is_whole):
+    renames.take_back(what, history, is_whole)
 
 
 def test_a_class_that_replaces_an_unused_one_is_recorded_from_the_first_member():
@@ -125,20 +126,21 @@ def test_a_class_that_all_members_have_is_no_replacement():
     assert not state.schemas["Job"].is_replacement
 
 
-def test_a_class_that_once_lost_a_field_returns_with_the_first_member():
+def test_a_class_that_once_lost_a_field_returns_once_all_members_have_it():
     cluster = Cluster(release("Job", field="gone: int = 0; a"))
     deploy_all(cluster, release("Job"))
     deploy_all(cluster, release())
     state = deploy(cluster, cluster.nodes[0], release("Job", initial="self.added = Job(5)"))
-    assert (state.schemas["Job"].is_retired, state.unstored) == (False, set())
+    assert (state.schemas["Job"].is_retired, state.unstored) == (True, {"added"})
     deploy_all(cluster, release("Job", initial="self.added = Job(5)"))
     assert [node.root.added.a for node in cluster.nodes] == [5, 5, 5]
 
 
-def test_a_change_that_passes_the_check_of_its_size_is_recorded():
+@pytest.mark.parametrize("between", ["Job", "Other"])
+def test_a_change_that_passes_the_check_of_its_size_is_recorded(between):
     source = release("Job", field="a_field_with_a_long_name: int = 0; a")
     cluster = Cluster(source)
-    deploy_all(cluster, release("Job"))
+    deploy_all(cluster, release(between))
     node = cluster.nodes[0]
     node.start(Program(source), node.checkpoint())
     state, members = node.machine.state, [each.announced for each in cluster.nodes]

@@ -4,6 +4,7 @@ import pytest
 
 from tests.objects.changes import unnamed_bits
 from tests.objects.changes.cluster import Cluster, Program, Refused
+from tests.objects.changes.renames import deploy_all
 
 
 @pytest.mark.parametrize("place", unnamed_bits.PLACES)
@@ -30,20 +31,37 @@ Root = raftd.ReplicatedDict
 """
 
 
-def test_a_refused_newcomer_does_not_prevent_clearing_the_bit(declared):
+def test_a_newcomer_that_names_a_bit_lets_it_be_cleared_but_not_stored(declared):
     cluster = Cluster(release("READ=1"))
     node = cluster.nodes[0]
+    right = node.program.module.Right
+    cluster.call(node, "set", "root", right.ALL)
     cluster.admit(release("READ=1, SHARE=2"))
-    cluster.call(node, "set", "root", node.program.module.Right.ALL)
-    assert cluster.call(node, "pop", "root") == 0xFF
+    with pytest.raises(Refused, match=r"Right\.SHARE"):
+        cluster.call(node, "set", "other", right.ALL)
+    cluster.call(node, "set", "root", right.READ)
+    assert cluster.call(node, "pop", "root") == 1
 
 
-def test_a_bit_in_a_carried_field_waits_for_all_members_too(declared):
+@pytest.mark.parametrize("last", ["Right.ALL", "None"])
+def test_the_defaults_of_a_removed_field_keep_their_bits(declared, last):
+    cluster = Cluster(release("READ=1", "right: object = Right.ALL"))
+    for field in f"right: object = {last}", "pass":
+        deploy_all(cluster, release("READ=1", field))
+    with pytest.raises(Refused, match=r"the default of Order\.right"):
+        deploy_all(cluster, release("READ=1, SHARE=2", "pass"))
+    deploy_all(cluster, release("READ=1, SHARE=256", "pass"))
+
+
+@pytest.mark.parametrize("has_flag", [True, False])
+def test_a_bit_in_a_carried_field_waits_for_all_members_too(declared, has_flag):
     cluster = Cluster(release("READ=1"))
     first, _, last = cluster.nodes
     module = first.program.enter()
     cluster.call(first, "set", "a", module.Order(module.Right.ALL))
-    first.start(Program(release("READ=1", "pass")), first.checkpoint())
+    source = release("READ=1", "pass")
+    source = source if has_flag else source.replace("Right = raftd.storable", "")
+    first.start(Program(source), first.checkpoint())
     order = cluster.call(first, "pop", "a")
     last.program.enter()
     last.start(Program(release("READ=1, SHARE=2")), last.checkpoint())

@@ -59,7 +59,6 @@ class _Announced(NamedTuple):
     methods: dict[str, tuple[str, int]]  # The signature and version of each.
     classes: dict[str, frozenset[str]]  # The fields or members of each.
     schemas: dict[str, schemas.Schema]
-    has_data: bool
 
 
 class Abilities:
@@ -393,10 +392,8 @@ def _lacking(need: Need, announced: _Announced) -> str:
             return f"{name}.{part}"
         case "hash", outer, inner if outer in announced.classes:
             return _lacking(("class", inner), announced)
-        # A node without data may have been refused for that bit, which calls must then clear.
-        case "bits", name, bits if announced.has_data:
-            if flag := _other_flag(announced, name, int(bits)):
-                return f"the same {name}.{flag} as this node, for a value with its bit as a number"
+        case "bits", name, bits if flag := _other_flag(announced, name, int(bits)):
+            return f"the same {name}.{flag} as this node, for a value with its bit as a number"
         case "class", name, classes.EXTRA, key if _has_field(announced, name, key):
             return f"{name} without the field {key}, which would hide an extra of that name"
     return ""
@@ -404,14 +401,15 @@ def _lacking(need: Need, announced: _Announced) -> str:
 
 def _other_flag(announced: _Announced, name: str, bits: int) -> str:
     """Return a name under which only one of this node and a member would store one of the bits."""
-    form, theirs = classes.BY_NAME.get(name), announced.schemas.get(name)
-    if not isinstance(form, classes.Flag) or theirs is None or theirs.family != schemas.FLAG:
-        return ""
-    own, other = (
-        {(key, part.first) for key, part in each.parts.items() if int(part.first or 0) & bits}
-        for each in (own_schema(form), theirs)
-    )
-    return min(own ^ other, default=("",))[0]
+    form = classes.BY_NAME.get(name)
+    own = _flags_in(own_schema(form) if isinstance(form, classes.Flag) else None, bits)
+    return min(own ^ _flags_in(announced.schemas.get(name), bits), default=("",))[0]
+
+
+def _flags_in(schema: schemas.Schema | None, bits: int) -> set[tuple[str, str | None]]:
+    """A member without the class has no names: it carries the bits as they are."""
+    parts = schema.parts if schema is not None and schema.family == schemas.FLAG else {}
+    return {(key, part.first) for key, part in parts.items() if int(part.first or 0) & bits}
 
 
 def _blocks_call(signature: str, others: list[str]) -> bool:
@@ -442,7 +440,7 @@ def _distinct_calls_in(batch: Command) -> list[Command]:
 
 @cached_by_features
 def _announced(features: frozenset[str]) -> _Announced:
-    found = _Announced({}, {}, recording.announced(features), recording.has_data(features))
+    found = _Announced({}, {}, recording.announced(features))
     for feature in features:
         if feature.startswith(classes.FEATURE_PREFIX):
             name, parts = json.loads(feature.removeprefix(classes.FEATURE_PREFIX))

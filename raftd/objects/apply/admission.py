@@ -161,7 +161,7 @@ class _Admission(Inspection):
         if not (new := own.parts.keys() - schema.parts.keys()):
             return ""
         tests = [row_filter(name, f'"{field}":') for field in new]
-        moved = Succession(self._recorded, [{name: own}]).successor(name, [own])
+        moved = Succession({name: schema}, [{name: own}]).successor(name, [own])
         later = {**self._recorded, name: moved or schema}
 
         def trial(path: str, key: str, row: bytes) -> str:
@@ -249,11 +249,13 @@ class _Admission(Inspection):
         def has_one(stored: Stored) -> bool:
             return bool(unnamed_bits(normalize(stored, {}, schema, json.loads)) & named)
 
-        if changed and (where := self._find(name, has_one)):
+        carried = (f"the default of {at}" for at, one in self._in_defaults(name) if has_one(one))
+        if changed and (where := self._find(name, has_one) or next(carried, "")):
             return (
                 f"{name}.{' or '.join(changed)} now has a bit that a value in {where} has without"
                 " a name, as from ALL = 0xFF, so members would store it differently; use a"
-                " bit that no value has, or first clear that bit in those values"
+                " bit that no value has, or first clear that bit in those values, unless they are"
+                " the defaults of a removed field"
             )
         return ""
 

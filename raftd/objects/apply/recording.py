@@ -159,7 +159,7 @@ def features(state: State) -> set[str]:
     }
 
 
-def has_data(member: Features) -> bool:
+def _has_data(member: Features) -> bool:
     return WITHOUT_DATA not in member
 
 
@@ -184,7 +184,7 @@ def next_command(
     """Return the next command that records what all members have; None if that is done."""
     if any(WITHHELD in member for member in members):
         return None  # Its classes might not fit those of the others.
-    each = [announced(member) for member in members if has_data(member)]
+    each = [announced(member) for member in members if _has_data(member)]
     succession, changed = Succession(state.schemas, each), []
     for name, having in sorted(candidates(each, state.schemas).items()) if each else ():
         if (schema := succession.successor(name, having)) is None:
@@ -238,8 +238,9 @@ def outgrown(state: State, entry_bytes: int) -> str:
     """Return why a change of a recorded class cannot be recorded; empty if all can."""
     own = own_schemas(state, state.schemas)
     having = candidates([own], state.schemas)
-    # The notes of a schema are longest while another member lacks the class.
-    stages = Succession(state.schemas, [own, {}]), Succession(state.schemas, [own])
+    # The notes of a schema are longest beside a member that has only the other classes.
+    other = {name: schema for name, schema in state.schemas.items() if name not in own}
+    stages = Succession(state.schemas, [own, other]), Succession(state.schemas, [own])
     for name, stage in product(sorted(own.keys() & state.schemas.keys()), stages):
         schema = stage.successor(name, having[name])
         if schema and (size := entry_size((name, schema.text()))) > entry_bytes:
@@ -302,7 +303,7 @@ def _schemas_in(command: Command) -> dict[str, Schema]:
 
 def lacks(command: Command, member: Features) -> str:
     """Return what keeps a member from following the schemas of a command; empty if nothing."""
-    own = announced(member) if has_data(member) else {}
+    own = announced(member) if _has_data(member) else {}
     for name, schema in _schemas_in(command).items():
         if name in own and (why := schemas.conflict(name, schema, own[name])):
             return f"the schema: {why}"

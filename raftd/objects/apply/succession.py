@@ -11,7 +11,7 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import Final
 
-from raftd.objects.format.schemas import HOOKS, OBJECT, RECORDS, Part, Schema, conflict
+from raftd.objects.format.schemas import FLAG, HOOKS, OBJECT, OPEN_MODEL, Part, Schema, conflict
 
 _Schemas = Mapping[str, Schema]
 
@@ -63,13 +63,11 @@ class Succession:
 
     def _stays_retired(self, name: str, before: Schema, having: Sequence[Schema]) -> bool:
         """A class that returns with other parts may be another class of the same name."""
-        if not before.is_retired or self._is_common(name):
-            return False
-        parts = {key for own in having for key in own.parts}
-        # Values carry a field that it lacks, but may need any member or version.
-        if before.family in RECORDS:
-            return not parts <= before.parts.keys()
-        return parts != before.parts.keys()
+        return (
+            before.is_retired
+            and {key for own in having for key in own.parts} != before.parts.keys()
+            and not self._is_common(name)
+        )
 
     def _is_common(self, name: str) -> bool:
         return all(name in own for own in self._members)
@@ -80,8 +78,8 @@ class Succession:
         return is_open and not after.is_retired and not is_settled
 
     def _returned(self, name: str, before: Schema, after: Schema) -> frozenset[str]:
-        if before.is_retired and before.family != HOOKS:
-            return frozenset()  # The parts of a class that returns as a whole are not tried.
+        if before.is_retired and before.family not in (HOOKS, FLAG, OPEN_MODEL):
+            return frozenset()  # Other classes that return unchanged are not tried on values.
         return frozenset(
             key
             for key in before.unchecked

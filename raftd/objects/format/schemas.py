@@ -245,7 +245,9 @@ def conflict(name: str, recorded: Schema, own: Schema, stored: Container[str] = 
             " member, so nodes would store it differently; first run a release without that name"
             " on all of them"
         )
-    if required := [key for key in lacked if recorded.parts[key].is_required]:
+    # All parts of a retired class are retired, also those that could not have been removed.
+    absent = [k for k in recorded.parts if k not in own.parts] if recorded.is_retired else lacked
+    if required := [key for key in absent if recorded.parts[key].is_required]:
         return (
             f"{name} has lost the field {required[0]}, which has no default; give it one, and run"
             " that on all members before you remove it"
@@ -259,7 +261,7 @@ def conflict(name: str, recorded: Schema, own: Schema, stored: Container[str] = 
                 " raftd.storable, set up all that its encode= needs or imports before start(), or"
                 " give the field another default"
             )
-    if indirect := [key for key in lacked if recorded.parts[key].is_indirect]:
+    if indirect := [key for key in absent if recorded.parts[key].is_indirect]:
         return _without_indirect(f"{name}.{indirect[0]}", recorded.parts[indirect[0]])
     if indirect := [key for key in gained if own.parts[key].is_indirect]:
         return (

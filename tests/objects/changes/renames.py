@@ -132,6 +132,11 @@ _STRICT = _MONEY.replace("decode=Money", "decode=lambda d: Money(d) if d[0] > 0 
 
 RETURNS = {  # A release that stores a value, the next one, and one that could not read the value.
     "a class": (_COUPON % "amount: int = 1", "", _COUPON % "cents: int = 1"),
+    "a class without a required field": (
+        _COUPON % "amount: int" + "\ndef build(): return Coupon(1)",
+        "",
+        _COUPON % "pass",
+    ),
     "an enum": (_LEVEL % "GOLD NONE", "", _LEVEL % "PREMIUM NONE"),
     "a field": (_HOLDER, _COUPON % "pass", _COUPON % "level: object = None"),
     "a version of hooks": (_MONEY + _SECOND, _MONEY, _STRICT + _SECOND),
@@ -168,12 +173,14 @@ def bring_back(what, history):
         raise Wrong("the stored value has lost its meaning")
 
 
-def take_back(what, history):
+def take_back(what, history, is_whole):
     having, lacking = map(_SOURCE.format, TAKEN[what])
     cluster = Cluster(having)
     node = cluster.nodes[0]
     deploy_all(cluster, lacking)
     cluster.call(node, "make")
+    if is_whole:
+        deploy_all(cluster, _SOURCE.format(""))
     _try_elsewhere(cluster, having, history)
     with suppress(Refused):
         node.start(Program(having), node.checkpoint())
@@ -186,5 +193,5 @@ def trials():
         yield f"an undeclared rename: {', '.join(case)}.", replace, case
     for case in product(RETURNS, NEWCOMERS) if CLUSTER_VERSION >= 4 else ():
         yield f"an unreadable return: {', '.join(case)}.", bring_back, case
-    for case in product(TAKEN, NEWCOMERS) if CLUSTER_VERSION >= 4 else ():
-        yield f"a return to a place in use: {', '.join(case)}.", take_back, case
+    for case in product(TAKEN, NEWCOMERS, (False, True)) if CLUSTER_VERSION >= 4 else ():
+        yield f"a return to a place in use: {', '.join(map(str, case))}.", take_back, case
