@@ -30,19 +30,19 @@ _SETTLE_SECONDS_MAX = 10
 _CPU = "CPU us of all members"
 
 
-class _Members:
+class Members:
     """Three processes that hold one dict; they end when their standard input does."""
 
-    def __init__(self, stack, system, folder):
+    def __init__(self, stack, system, folder, python=sys.executable, source=ROOT):
         folder.mkdir(parents=True)
         self._system = system
         addresses = [f"127.0.0.1:{free_port()}" for _ in range(3)]
         self._processes = []
         for number in range(3):
-            program = [sys.executable, "-m", "tests.bench.object_member", system, str(number)]
+            program = [python, "-m", "tests.bench.object_member", system, str(number)]
             process = subprocess.Popen(
                 [*program, folder, *addresses],
-                cwd=ROOT,
+                cwd=source,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 text=True,
@@ -93,7 +93,7 @@ class _Members:
 def _measure_system(name, folder, sizes, rounds, seconds, say):
     """Yield the number of items, that of calls in flight, and the medians."""
     with ExitStack() as stack:
-        members = _Members(stack, name, folder)
+        members = Members(stack, name, folder)
         for items in sizes:
             say(f"{name}: filling the dict to {items:,} items")
             members.ask_leader("fill", items=items)
