@@ -1,19 +1,17 @@
-"""Status reports between members, and the leadership transfers that follow from them.
+"""Status reports between members.
 
 Once a second, each member reports whether it refuses writes, its wall clock, a digest of its
 applied state, and which members it reaches. These reports are used in four ways:
 
-* One full disk does not stop the cluster. A full leader hands over leadership, and a full follower
-  still forwards its clients' writes. A leader also hands over if it cannot provide a snapshot.
-* In a partial partition, a member that reaches more members than the leader takes over, so that
-  fewer members are left without a leader.
+* Writes are refused only if a majority is full. A full follower still forwards its clients' writes.
+* `raftd.duties.handover` moves the leadership to a voter that would serve better.
 * `raftd.duties.witnesses` compares the digests.
 * Before a step of a membership change the leader calls the roll. Each member that hears of it
   reports to all others at once, and then names those whose reports have arrived. That tests every
   link in both directions, whereas silence reveals a broken one only after seconds.
 """
 
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from raft import majority
@@ -21,6 +19,7 @@ from raftd.consensus.causes import Problem, write_refusal
 from raftd.consensus.context import Timer
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.sync import REPORT_SECONDS
+from raftd.duties.handover import Handover
 from raftd.duties.quota import Quota
 from raftd.duties.witnesses import Witnesses
 from raftd.state_machine.applier import Applier
@@ -34,10 +33,6 @@ _TEXT_MAX: Final = 1000
 _CHECK_SECONDS: Final = 1.0
 _EXTRA_REPORT_SECONDS: Final = 0.05
 """First delay between the extra reports after a change; it doubles each time."""
-_HANDOVER_CHECKS: Final = 3
-"""Checks to wait before handing over, because peers connect to a restarted node one by one."""
-_RETRY_SUCCESSOR_SECONDS: Final = 300.0
-"""Time before a voter is asked again to lead for the same snapshot. All disks may be as small."""
 _ROLL_CALL_VERSION: Final = 3
 """The cluster version from which all members answer a roll call."""
 
@@ -75,12 +70,8 @@ class Conditions:
         # At the last check: the flush count, whether one was running, and for how many checks.
         self._flushes, self._flushing, self._stalled_checks = 0, False, 0
         self._own_refusal: Problem | None = None
-        self._outranked_checks = (
-            0  # Consecutive checks in which another member was better connected.
-        )
+        self._handover = Handover(node)
         self._reports: dict[int, _Report] = {}
-        # When each was asked to lead, by the member that needs a snapshot and its applied index.
-        self._successors: dict[tuple[int, int, int], float] = {}
         self._witnesses = witnesses
         witnesses.send_reports = lambda: self.send_reports()  # noqa: PLW0108  (it is replaced)
         # The latest roll call, as term and number, and the members whose reports have named it.
@@ -225,29 +216,7 @@ class Conditions:
         self._node.wake()  # Health also changes with time alone.
         refusals = self.refusals()
         self._node.proposals.refusal = self._quota.error or self._majority_full(refusals)
-        better = self._better_connected() if self._node.is_leader else set()
-        self._outranked_checks = self._outranked_checks + 1 if better else 0
-        if self._own_refusal is not None and self._node.is_leader:
-            self._hand_over(self._own_refusal.text, self._fresh_reports().keys() - refusals.keys())
-        elif self._outranked_checks >= _HANDOVER_CHECKS:
-            self._hand_over("it reaches more members", better - refusals.keys())
-        elif self._node.is_leader:
-            for member in self._node.cluster.sync.unserved():
-                self._hand_over_for_snapshot(member, refusals)
-
-    def _hand_over_for_snapshot(self, member: int, refusals: Container[int]) -> None:
-        """Let a voter that is in sync try to give a member its snapshot."""
-        now, applied = self._loop.time(), self._last_report(member).condition.applied
-        since, lagging = now - _RETRY_SUCCESSOR_SECONDS, self._node.cluster.sync.lagging(())
-        self._successors = {key: at for key, at in self._successors.items() if at > since}
-        candidates = {
-            peer_id
-            for peer_id, unreached in self.unreached().items()
-            if peer_id not in refusals and peer_id not in lagging and member not in unreached
-            if peer_id != member and (peer_id, member, applied) not in self._successors
-        }
-        if target := self._hand_over(f"it cannot provide a snapshot for node {member}", candidates):
-            self._successors[target, member, applied] = now
+        self._handover.check(self.unreached(), refusals, self.applied())
 
     def _check_disk(self) -> bool:
         """Find out whether this node refuses writes; return False if it has failed."""
@@ -266,12 +235,6 @@ class Conditions:
         elif failure := self._node.cluster.sync.snapshot_failure(self._node.id):
             self._own_refusal = failure
         return True
-
-    def _better_connected(self) -> set[int]:
-        """Return the members that reach a strict superset of the members this node reaches."""
-        members, reachable = {*self._node.raft.prs.ids()}, self._node.cluster.reachable
-        missing = {member for member in members - {self._node.id} if not reachable(member)}
-        return {peer_id for peer_id, unreached in self.unreached().items() if unreached < missing}
 
     def stop(self) -> None:
         """Cancel the timers."""
@@ -329,12 +292,3 @@ class Conditions:
                     hint=first.advice,
                 )
         return None
-
-    def _hand_over(self, reason: str, candidates: Container[int]) -> int:
-        """Transfer leadership to the best of ``candidates``; return it, or 0 if none is asked."""
-        node = self._node
-        target = 0 if node.raft.lead_transferee else node.cluster.best_successor(candidates)
-        if target:
-            self._node.log.warning("handing leadership over", to=target, reason=reason)
-            node.call(lambda: node.raw.transfer_leader(target))
-        return target

@@ -93,7 +93,9 @@ class SnapshotMaker:
         self._threads = threads
         self._task: asyncio.Task[SnapshotFile] | None = None
         self._abandoned: asyncio.Task[SnapshotFile] | None = None
+        self._verifications: dict[str, asyncio.Task[None]] = {}  # By the id of the file.
         self._index = 0
+        self._written = 0  # Bytes of the last attempt, if it has failed.
         self._make_after = 0.0
         self._failure: Failure | None = None  # It holds until then.
         self._has_lost_file = False  # Since the last one was made.
@@ -175,7 +177,7 @@ class SnapshotMaker:
         """Like `fresh`, but read an existing file before it is returned."""
         if (newest := self._files.latest(self._applier.index)) is not None:
             try:
-                await self._files.remove_if_damaged(newest, self._threads.run)
+                await asyncio.shield(self._verification(newest))
             except OSError as error:
                 raise AdminError(
                     Code.QUOTA,
@@ -184,6 +186,20 @@ class SnapshotMaker:
                     retryable=False,
                 ) from None
         return await self.fresh(None if newest is None else newest.header.index)
+
+    def _verification(self, file: SnapshotFile) -> asyncio.Task[None]:
+        """Return the task that reads a file; concurrent requests share it."""
+
+        def forget(task: asyncio.Task[None]) -> None:
+            del self._verifications[file.id]
+            if not task.cancelled():
+                task.exception()  # All requests may have timed out.
+
+        if file.id not in self._verifications:
+            task = asyncio.create_task(self._files.remove_if_damaged(file, self._threads.run))
+            task.add_done_callback(forget)
+            self._verifications[file.id] = task
+        return self._verifications[file.id]
 
     def _explain(self, error: OSError) -> Failure:
         # `_require_space` gives no number.
@@ -211,7 +227,7 @@ class SnapshotMaker:
         started = self._node.loop.time()
         newest = self._files.latest()
         # Saving the state needs space too, and a failed database write would stop the node.
-        expected_size = newest.size if newest is not None else 0
+        expected_size = max(self._written, newest.size if newest is not None else 0)
         self._require_space(expected_size + self._applier.unsaved_bytes)
         hit("snapshot.begin")
         self._replica.save()
@@ -219,6 +235,7 @@ class SnapshotMaker:
 
         def settle() -> None:
             writer.settle()
+            self._written = writer.stream.tell()
             self._require_space(0)
 
         try:
@@ -230,7 +247,7 @@ class SnapshotMaker:
         self._files.keep = self._config.snapshot_keep
         self._files.add(file)
         self._replacement = file.id if self._has_lost_file else ""
-        self._failure, self._has_lost_file = None, False
+        self._failure, self._has_lost_file, self._written = None, False, 0
         hit("snapshot.made")
         took_ms = int((self._node.loop.time() - started) * 1000)
         self._node.log.info("snapshot made", index=file.header.index, bytes=file.size, ms=took_ms)
@@ -263,10 +280,10 @@ class SnapshotMaker:
             self._node.call(self._node.raw.ping)
 
     def lost(self, file: SnapshotFile, reason: str, fault: HostFault) -> None:
-        """Note that a file could not be read back. After two in a row, the disk is at fault."""
+        """Note that a file could not be read back. If it replaced such a file, blame the disk."""
         self._has_lost_file = True
         if file.id == self._replacement:
-            text = f"new files in {self._files.directory} cannot be read back: {reason}"
+            text = f"its last two files in {self._files.directory} could not be read back: {reason}"
             self._pause(Failure(text, fault.advice))
 
     def _pause(self, failure: Failure) -> None:
@@ -294,9 +311,11 @@ class SnapshotMaker:
     def abandon(self) -> None:
         """Cancel the snapshot in progress because a repair replaces its state."""
         self._abandoned = self._task
-        self.close()
-
-    def close(self) -> None:
-        """Cancel the snapshot in progress."""
         if self._task is not None:
             self._task.cancel()
+
+    def close(self) -> None:
+        """Cancel the snapshot in progress, and the reading of others."""
+        for task in self._task, *self._verifications.values():
+            if task is not None:
+                task.cancel()

@@ -7,7 +7,7 @@ created, as long as the log still has the entries after it.
 import asyncio
 import contextlib
 import zlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import BinaryIO, Final
 
@@ -17,6 +17,7 @@ from raftd.consensus.flush import Threads
 from raftd.consensus.loop import RaftLoop
 from raftd.duties.witnesses import Witnesses
 from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, index_of
+from raftd.storage.host_faults import explain
 from raftd.transport.dial import Dialer, OnFrame
 from raftwire.errors import Code
 from raftwire.limits import SNAPSHOT_CHUNK_BYTES_MAX
@@ -39,6 +40,18 @@ _FAILURES_MAX: Final = 6
 Dial = Callable[[int, OnFrame], Awaitable[Dialer]]
 _Answers = asyncio.Queue[PeerFrame | None]
 """The receiver's replies; None marks the end of the connection."""
+
+
+class _OwnFileError(OSError):
+    """This node cannot open or read its file, which is no fault of the receiver."""
+
+
+@contextlib.contextmanager
+def _own_file() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise _OwnFileError(str(error)) from error
 
 
 @dataclass(slots=True)
@@ -115,17 +128,12 @@ class Sender:
         to, index = message.to, message.snapshot.metadata.index
         try:
             try:
-                reason = await self._send(message)
+                reason, cause = await self._send(message), None
             except Exception as error:
-                reason = str(error) or repr(error)
+                reason, cause = str(error) or repr(error), error
             if reason:
                 self._log.warning("snapshot not sent", to=to, reason=reason)
-                # The member may have caught up meanwhile, or only its answer was lost.
-                progress = self._raft.prs.get(to)
-                waits = progress is not None and progress.state is ProgressState.Snapshot
-                # The loss of the file is no fault of the member.
-                if waits and self._files.find(self._unfinished.get(to, "")):
-                    self._sync.snapshot_failed(to, reason)
+                self._report_to_health(to, reason, cause)
                 # Back off: the peer has just refused, or is unreachable.
                 failures = self._failures[to] = min(self._failures.get(to, 0) + 1, _FAILURES_MAX)
                 await asyncio.sleep(self._config.heartbeat * 2 ** (failures - 1))
@@ -140,6 +148,17 @@ class Sender:
                 del self._tasks[to]
                 self.transfers.pop(to, None)
         self._report(to, not reason)
+
+    def _report_to_health(self, to: int, reason: str, cause: Exception | None) -> None:
+        progress = self._raft.prs.get(to)
+        if progress is None or progress.state is not ProgressState.Snapshot:
+            return  # The member has caught up meanwhile, or only its answer was lost.
+        if not self._files.find(self._unfinished.get(to, "")):
+            return  # A new file replaces it.
+        if isinstance(cause, _OwnFileError):
+            self._sync.snapshot_unavailable(to, reason, explain(cause).advice)
+        else:
+            self._sync.snapshot_failed(to, reason)
 
     async def _send(self, message: Message) -> str:
         """Send a message's file; return the reason for a failure, or an empty string."""
@@ -175,7 +194,8 @@ class Sender:
         transport.set_write_buffer_limits(high=BUFFERED_BYTES_MAX)
         with contextlib.ExitStack() as opened:
             opened.callback(dialer.reset)  # Chunks that are still queued would only load the link.
-            source = opened.enter_context(self._files.open(file))
+            with _own_file():
+                source = opened.enter_context(self._files.open(file))
             offer = SnapshotOffer(
                 id=file.id,
                 metadata=message.snapshot.metadata,
@@ -223,7 +243,8 @@ class Sender:
         while transfer.offset < size:
             if self._witnesses.standing.outvoted_at:
                 raise ConnectionAbortedError("this node is outvoted")
-            data = self._files.read_chunk(transfer.file, source, SEND_BYTES)
+            with _own_file():
+                data = self._files.read_chunk(transfer.file, source, SEND_BYTES)
             chunk = SnapshotChunk(offset=transfer.offset, data=data, crc32=zlib.crc32(data))
             dialer.write(PeerFrame(chunk=chunk))
             transfer.offset += len(data)

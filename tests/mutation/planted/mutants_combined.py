@@ -341,6 +341,6 @@ plant(
     "combined-leader-without-snapshot-stays",
     "a leader that cannot write a snapshot keeps leading, and a member never catches up",
     "liveness",
-    ("raftd.duties.conditions:Conditions.start", "self._node.cluster.sync.unserved()", "()"),
+    ("raftd.duties.handover:Handover._for_snapshot", "self._node.cluster.sync.unserved()", "()"),
     needs=_with("snapshots"),
 )

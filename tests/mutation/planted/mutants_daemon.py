@@ -94,7 +94,7 @@ plant(
     "full-leader-stays",
     "a leader without room refuses writes, and does not hand over",
     "liveness",
-    ("raftd.duties.conditions:Conditions._hand_over", "if target and", "if False and"),
+    ("raftd.duties.handover:Handover._transfer", "if not target or", "if True or"),
     needs={**_ENGINE, "fills": True, "voters": 3},
 )
 _FULL = {**_ENGINE, "quota": 200_000, "large_share": 0.5, "think_ms": 2.0}

@@ -151,30 +151,13 @@ def leader_of_three() -> tuple[MagicMock, Conditions]:
     node.raft.lead_transferee, node.flush_times = 0, SimpleNamespace(count=7)
     node.raft.prs.to_conf_state.return_value = SimpleNamespace(voters=[1, 2, 3], voters_outgoing=[])
     node.raft.prs.ids.return_value = (1, 2, 3)
-    node.cluster.best_successor.side_effect = lambda able: min(able, default=0)
+    node.cluster.best_successor.side_effect = lambda able, old=False: min(able, default=0)
     node.cluster.sync.snapshot_failure.return_value = None
     node.call.side_effect = lambda action: action()
     quota = MagicMock(error=None)
     return node, Conditions(
         cast(RaftLoop, node), quota, cast(Applier, applier), MagicMock(), lambda: 5000
     )
-
-
-@pytest.mark.parametrize("obstacle", ["", "lags", "is full", "does not reach it"])
-def test_a_leader_without_a_snapshot_asks_an_able_voter_once(obstacle):
-    async def run():
-        node, conditions = leader_of_three()
-        node.cluster.sync.unserved.return_value = [3]
-        node.cluster.sync.lagging.return_value = {2, 3} if obstacle == "lags" else {3}
-        reaches = [1] if "reach" in obstacle else [1, 3]
-        conditions.heard(2, Condition(reaches=reaches, refusal="full" * ("full" in obstacle)))
-        for applied in (5, 5, 9, 9):  # It has caught up once, and needs another.
-            conditions.heard(3, Condition(reaches=[1, 2], applied=applied))
-            conditions.start()
-            conditions.stop()
-        return [call.args[0] for call in node.raw.transfer_leader.call_args_list]
-
-    assert asyncio.run(run()) == ([] if obstacle else [2, 2])
 
 
 @pytest.mark.parametrize(("reached", "hands_over"), [([1, 2], True), ([1], False), ([2], False)])

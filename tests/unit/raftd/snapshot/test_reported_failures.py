@@ -1,6 +1,7 @@
 """Health learns of a failed transfer only if the member still needs the snapshot."""
 
 import asyncio
+import errno
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
@@ -15,6 +16,23 @@ from raftwire.errors import AdminError, Code
 from raftwire.peer import PeerFrame
 from tests.unit.raftd.snapshot import test_snapshot as snapshots
 from tests.unit.raftd.snapshot.test_snapshot_space import log_near, session_offering
+
+
+def test_a_leader_that_has_no_descriptor_for_its_file_blames_itself(tmp_path):
+    files, node, progress = SnapshotStore(tmp_path), Mock(), Progress(1, 8)
+    file = snapshots.made(files, *snapshots.node())
+    node.config.heartbeat, node.raft.prs = 0, {2: progress}
+    progress.become_snapshot(9)
+
+    async def run():
+        sender = Sender(node, files, Mock(), AsyncMock(return_value=Mock()), Mock())
+        await sender._run(Message(to=2, snapshot=file.message()))
+
+    error = OSError(errno.EMFILE, "Too many open files")
+    with patch("raftd.snapshot.files.open_file", side_effect=error):
+        asyncio.run(run())
+    node.cluster.sync.snapshot_failed.assert_not_called()
+    assert "ulimit" in node.cluster.sync.snapshot_unavailable.call_args.args[2]
 
 
 def test_a_refusal_after_the_last_chunk_lengthens_the_pause(tmp_path):

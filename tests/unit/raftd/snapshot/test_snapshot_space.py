@@ -185,3 +185,31 @@ def test_only_a_full_disk_gets_the_advice_to_free_space(tmp_path, number):
     with pytest.raises(AdminError, match="failed") as raised:
         asyncio.run(maker.fresh())
     assert ("free space" in raised.value.hint) == (number == errno.ENOSPC)
+
+
+def test_concurrent_requests_read_an_existing_file_once(tmp_path):
+    files, threads = SnapshotStore(tmp_path), AsyncMock()
+    file = snapshots.made(files, *snapshots.node())
+    maker = SnapshotMaker(Mock(), Mock(applier=Mock(index=file.header.index)), files, threads)
+
+    async def create():
+        return await asyncio.gather(*(maker.verified() for _ in range(5)))
+
+    assert asyncio.run(create()) == [file] * 5
+    assert threads.run.call_count == 1
+
+
+def test_an_attempt_that_has_filled_the_disk_is_not_repeated_without_more_space(tmp_path):
+    node, replica, attempts = Mock(), Replica(*snapshots.node()), []
+    node.config.min_free_disk = node.loop.time.return_value = 0
+    replica.store.kv.free_bytes = lambda: 10 - sum(p.stat().st_size for p in tmp_path.iterdir())
+
+    async def in_steps(step, stream, settle):
+        attempts.append(step())
+        settle()
+
+    maker = SnapshotMaker(node, replica, SnapshotStore(tmp_path), Mock(in_steps=in_steps))
+    for _ in range(2):
+        with pytest.raises(AdminError, match="must stay free"):
+            asyncio.run(maker.fresh())
+    assert len(attempts) == 1

@@ -1,0 +1,74 @@
+"""Whom a leader asks to take over, and how often."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from raftd.consensus.causes import write_refusal
+from raftd.consensus.sync import Lag
+from raftd.duties.handover import Handover
+
+
+class Leader:
+    """Node 1, which has no snapshot for voter 3. Nodes 4 and 5 are learners."""
+
+    def __init__(self):
+        self.unreached = {2: set(), 3: set(), 4: set()}
+        self.refusals, self.applied, self.missing, self.now = {}, {}, set(), 0
+        self.unserved, self.lagging, self.new_voters = [3], {3}, {2, 3}
+        self.node = node = Mock(id=1)
+        node.raft.lead_transferee, node.raft.prs.ids = 0, lambda: range(1, 6)
+        node.loop.time, node.call = lambda: self.now, lambda action: action()
+        node.cluster.reachable = lambda member: member not in self.missing
+        node.cluster.sync.unserved = lambda: self.unserved
+        node.cluster.sync.lagging = lambda _: dict.fromkeys(self.lagging, Lag("lags"))
+        node.cluster.best_successor = self._best
+        self._handover = Handover(node)
+
+    def _best(self, among, old):
+        return min(among & ({2, 3} if old else self.new_voters) - self.missing, default=0)
+
+    def asks(self):
+        """Return the targets of five checks."""
+        asked = []
+        self.node.raw.transfer_leader = asked.append
+        for _ in range(5):
+            self._handover.check(self.unreached, self.refusals, self.applied)
+        return asked
+
+
+@pytest.mark.parametrize(
+    ("facts", "asked"),
+    [
+        ({}, [2]),
+        ({"unserved": [3, 4]}, [2]),
+        ({"new_voters": {3}}, [2]),
+        ({"lagging": {2, 3}}, []),
+        ({"refusals": {2: write_refusal("full", "")}}, []),
+        ({"unreached": {2: {3}}}, []),
+    ],
+)
+def test_an_able_voter_is_asked_once(facts, asked):
+    leader = Leader()
+    vars(leader).update(facts)
+    assert leader.asks() == asked
+
+
+@pytest.mark.parametrize(
+    "change", [{"now": 301}, {"applied": {3: 9}}, {"missing": {2}}, {"unreached": {2: set()}}]
+)
+def test_it_gets_another_turn_after_a_change(change):
+    leader = Leader()
+    leader.unreached[2] = {5}
+    assert leader.asks() == [2]
+    vars(leader).update(change)
+    asked, leader.missing = leader.asks(), set()
+    assert asked + leader.asks() == [2]
+
+
+def test_neither_a_lagging_voter_nor_a_learner_counts_for_reaching_more_members():
+    leader = Leader()
+    leader.missing, leader.unreached[2], leader.unserved = {5}, {5}, []
+    assert leader.asks() == []
+    leader.unserved = [3]
+    assert leader.asks() == [2]
