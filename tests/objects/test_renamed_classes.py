@@ -29,6 +29,11 @@ def test_a_part_cannot_return_while_a_value_has_its_place(what, history, is_whol
     renames.take_back(what, history, is_whole)
 
 
+@pytest.mark.parametrize("shape", renames.UNCHANGED)
+def test_the_removal_of_a_class_can_be_rolled_back(shape):
+    renames.undo_removal(shape)
+
+
 def test_a_class_that_replaces_an_unused_one_is_recorded_from_the_first_member():
     source = "import enum, raftd\nRoot = raftd.ReplicatedSet\nraftd.storable(enum.Enum({!r}, {!r}))"
     cluster = Cluster(source.format("Old", "A"))

@@ -2,9 +2,10 @@
 
 import pytest
 
+from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
 from tests.objects.changes import unnamed_bits
 from tests.objects.changes.cluster import Cluster, Program, Refused
-from tests.objects.changes.renames import deploy_all
+from tests.objects.changes.renames import deploy, deploy_all
 
 
 @pytest.mark.parametrize("place", unnamed_bits.PLACES)
@@ -67,3 +68,36 @@ def test_a_bit_in_a_carried_field_waits_for_all_members_too(declared, has_flag):
     last.start(Program(release("READ=1, SHARE=2")), last.checkpoint())
     with pytest.raises(Refused, match=r"Right\.SHARE"):
         cluster.call(first, "set", "b", order)
+
+
+@pytest.mark.parametrize("rolled_back", [1, 3])
+def test_a_number_from_a_former_client_needs_the_names_that_it_gets(declared, rolled_back):
+    cluster = Cluster(release("READ=1"))
+    deploy_all(cluster, release("READ=1, SHARE=2"))
+    for node in cluster.nodes[:rolled_back]:
+        deploy(cluster, node, release("READ=1"))
+
+    def send(right):
+        call = ObjectCall(MethodSpec(outcome, "set", ""), "", ("a", right), {})
+        cluster.propose(node, call.without_notes().command(utf8=True))
+
+    node = cluster.nodes[-1]
+    with pytest.raises(Refused, match=r"Right\.SHARE"):
+        send(node.program.enter().Right.ALL)
+    send(node.program.enter().Right.READ)
+    assert len(cluster.running()) == 3
+
+
+def test_the_defaults_of_a_removed_class_keep_their_bits(declared):
+    cluster = Cluster(release("READ=1", "right: object = Right.ALL"))
+    deploy_all(cluster, release("READ=1").replace("@raftd.storable", ""))
+    with pytest.raises(Refused, match=r"the default of Order\.right"):
+        deploy_all(cluster, release("READ=1, SHARE=2").replace("@raftd.storable", ""))
+
+
+def test_only_the_bits_of_changed_flags_are_checked(declared):
+    cluster = Cluster(release("READ=1", "right: object = Right.ALL"))
+    for source in release("READ=1"), release("READ=1, SHARE=2"), release("READ=1, SHARE=2", "pass"):
+        deploy_all(cluster, source)
+    deploy_all(cluster, release("READ=1, SHARE=2, AUDIT=256", "pass"))
+    assert "AUDIT" in cluster.nodes[0].machine.state.schemas["Right"].parts

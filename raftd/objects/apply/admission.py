@@ -3,7 +3,7 @@
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from decimal import localcontext
 from functools import lru_cache
 from itertools import chain, islice
@@ -244,18 +244,19 @@ class _Admission(Inspection):
             key: part.first for key, part in schema.parts.items() if key not in schema.unchecked
         }
         changed = [key for key, part in own.parts.items() if bits.get(key) != part.first]
-        named = sum(int(part.first or 0) for part in own.parts.values())
+        named = sum(int(own.parts[key].first or 0) for key in changed)
 
         def has_one(stored: Stored) -> bool:
             return bool(unnamed_bits(normalize(stored, {}, schema, json.loads)) & named)
 
-        carried = (f"the default of {at}" for at, one in self._in_defaults(name) if has_one(one))
+        defaults = self._in_defaults(name, self._recorded)  # Any of these classes may return.
+        carried = (f"the default of {at}" for at, one in defaults if has_one(one))
         if changed and (where := self._find(name, has_one) or next(carried, "")):
             return (
                 f"{name}.{' or '.join(changed)} now has a bit that a value in {where} has without"
                 " a name, as from ALL = 0xFF, so members would store it differently; use a"
                 " bit that no value has, or first clear that bit in those values, unless they are"
-                " the defaults of a removed field"
+                " the defaults of a removed field; if this node is new, remove it before that"
             )
         return ""
 
@@ -465,7 +466,9 @@ class _Admission(Inspection):
             for at, row, _ in self._rows(form.name)
             for one in [each for each, _ in walk(parse(row), form.name, False)] or (None,)
         )
-        in_defaults = ((_moved_default, *each) for each in self._in_defaults(form.name))
+        in_defaults = (
+            (_moved_default, *each) for each in self._in_defaults(form.name, classes.BY_NAME)
+        )
         found, features = chain(in_rows, in_defaults), features_at(SCHEMAS_VERSION)
         while step := list(islice(found, _STEP_VALUES)):
             with using(features), using_schemas(self._recorded), localcontext(DECIMAL_CONTEXT):
@@ -473,11 +476,11 @@ class _Admission(Inspection):
                 why = next(filter(None, trials), "")
             yield why
 
-    def _in_defaults(self, name: str) -> Iterator[tuple[str, Stored]]:
+    def _in_defaults(self, name: str, owners: Container[str]) -> Iterator[tuple[str, Stored]]:
         """Yield the instances in the defaults that calls store, also those of removed fields."""
         for owner, schema in self._recorded.items():
-            is_declared = isinstance(classes.BY_NAME.get(owner), classes.Record)
-            for key, part in schema.parts.items() if is_declared else ():
+            is_owner = owner in owners and schema.family in schemas.RECORDS
+            for key, part in schema.parts.items() if is_owner else ():
                 first = part.first if part.is_retired else None  # `_rows` fills in the others.
                 found = tried(list, instances_in(name, part.default, part.unvalidated, first))
                 yield from ((f"{owner}.{key}", one) for one in found or ())

@@ -62,12 +62,14 @@ class Succession:
         return replace(after, number=after.number + 1, cache={})
 
     def _stays_retired(self, name: str, before: Schema, having: Sequence[Schema]) -> bool:
-        """A class that returns with other parts may be another class of the same name."""
-        return (
-            before.is_retired
-            and {key for own in having for key in own.parts} != before.parts.keys()
-            and not self._is_common(name)
-        )
+        """Return whether a returning class waits for all members, so that each still checks it.
+
+        With other parts it may be another class of the same name. An open model may hide extras.
+        """
+        if not before.is_retired or self._is_common(name):
+            return False
+        parts = {key for own in having for key in own.parts}
+        return parts != before.parts.keys() or before.family == OPEN_MODEL
 
     def _is_common(self, name: str) -> bool:
         return all(name in own for own in self._members)
@@ -78,7 +80,7 @@ class Succession:
         return is_open and not after.is_retired and not is_settled
 
     def _returned(self, name: str, before: Schema, after: Schema) -> frozenset[str]:
-        if before.is_retired and before.family not in (HOOKS, FLAG, OPEN_MODEL):
+        if before.is_retired and before.family not in (HOOKS, FLAG):
             return frozenset()  # Other classes that return unchanged are not tried on values.
         return frozenset(
             key

@@ -624,8 +624,8 @@ class _Decoder:
                 else:  # It is new if it lacks a field, since a stored one would carry that.
                     new = partial(instances.new_value, parse=self._value)
                     stored = instances.normalize(stored, defaults, schema.for_new_instances, new)
-                    if schema.family == FLAG and (bits := instances.unnamed_bits(stored)):
-                        self._needs.add(("bits", name, str(bits)))
+                    if schema.family == FLAG:
+                        self._needs.update(instances.needs_of_flag(stored))
                 payload = [name, stored.data]
             elif form is not None and rest:
                 data = {key: defaults[key] for key in form.names if key in defaults} | data

@@ -62,6 +62,13 @@ def needs(form: classes.Form | None, stored: Stored) -> Iterable[str]:
     return () if form is None else map(str, form.needs(stored.data))
 
 
+def needs_of_flag(normalized: Stored) -> Iterable[tuple[str, str, str]]:
+    """A client of 0.3.0 sends only a number, for which the schema may have retired names."""
+    yield from (("class", normalized.name, flag) for flag in needs(None, normalized))
+    if bits := unnamed_bits(normalized):
+        yield "bits", normalized.name, str(bits)
+
+
 def unnamed_bits(normalized: Stored) -> int:
     """Return the bits of a flag that its writer had no name for; members may have one."""
     return reduce(or_, (flag for flag in normalized.notes[NAMES] if type(flag) is int), 0)

@@ -250,7 +250,7 @@ def conflict(name: str, recorded: Schema, own: Schema, stored: Container[str] = 
     if required := [key for key in absent if recorded.parts[key].is_required]:
         return (
             f"{name} has lost the field {required[0]}, which has no default; give it one, and run"
-            " that on all members before you remove it"
+            " that on all members before you remove it, or give an unrelated class another name"
         )
     if required := [key for key in new if own.parts[key].is_required]:
         return f"the new field {name}.{required[0]} has no default for older values; give it one"
@@ -263,7 +263,8 @@ def conflict(name: str, recorded: Schema, own: Schema, stored: Container[str] = 
             )
     if indirect := [key for key in absent if recorded.parts[key].is_indirect]:
         return _without_indirect(f"{name}.{indirect[0]}", recorded.parts[indirect[0]])
-    if indirect := [key for key in gained if own.parts[key].is_indirect]:
+    kept = {key for key, part in recorded.parts.items() if recorded.is_retired and part.is_indirect}
+    if indirect := [key for key in gained if own.parts[key].is_indirect and key not in kept]:
         return (
             f"the default of the new field {name}.{indirect[0]} is {_INDIRECT}, so members without"
             " the field would store another value; give it a constant default"

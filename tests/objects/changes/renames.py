@@ -187,6 +187,32 @@ def take_back(what, history, is_whole):
         raise Wrong("members would store the value differently")
 
 
+_DERIVED = "a: int = 1; b: int = pydantic.Field(default_factory=lambda data: data['a'])"
+UNCHANGED = SHAPES | {
+    "a flag": [_RIGHT % "READ"],
+    "a factory of other fields": [_OPEN % _DERIVED],
+    "a closed model with it": [(_OPEN % _DERIVED).replace("allow", "ignore")],
+    "a model that holds a former class": [
+        _OPEN % "x: object = None" + _COUPON % "pass" + "\ndef build(): return Note(x=Coupon())",
+        _OPEN % "x: object = None",
+    ],
+}
+
+
+def undo_removal(shape):
+    """The removal of a class is rolled back, and each member is restarted once more."""
+    releases = [_SOURCE.format(each) for each in UNCHANGED[shape]]
+    cluster = Cluster(releases[0])
+    cluster.call(cluster.nodes[0], "make")
+    for source in *releases[1:], _SOURCE.format(""):
+        deploy_all(cluster, source)
+    try:
+        for node, _ in product(cluster.nodes, range(2)):
+            deploy(cluster, node, releases[-1])
+    except Refused as error:
+        raise Wrong(f"it is refused: {error}") from None
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for case in product(SHAPES, HISTORIES) if CLUSTER_VERSION >= 4 else ():
@@ -195,3 +221,5 @@ def trials():
         yield f"an unreadable return: {', '.join(case)}.", bring_back, case
     for case in product(TAKEN, NEWCOMERS, (False, True)) if CLUSTER_VERSION >= 4 else ():
         yield f"a return to a place in use: {', '.join(map(str, case))}.", take_back, case
+    for shape in UNCHANGED if CLUSTER_VERSION >= 4 else ():
+        yield f"an unchanged return: {shape}.", undo_removal, (shape,)
