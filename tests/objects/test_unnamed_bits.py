@@ -95,9 +95,23 @@ def test_the_defaults_of_a_removed_class_keep_their_bits(declared):
         deploy_all(cluster, release("READ=1, SHARE=2").replace("@raftd.storable", ""))
 
 
-def test_only_the_bits_of_changed_flags_are_checked(declared):
+@pytest.mark.parametrize("number", range(unnamed_bits.HISTORIES))
+@pytest.mark.sample(10)
+def test_a_history_of_flags_and_defaults(declared, number):
+    unnamed_bits.wander(number)
+
+
+def test_a_former_default_keeps_its_bits(declared):
     cluster = Cluster(release("READ=1", "right: object = Right.ALL"))
-    for source in release("READ=1"), release("READ=1, SHARE=2"), release("READ=1, SHARE=2", "pass"):
-        deploy_all(cluster, source)
-    deploy_all(cluster, release("READ=1, SHARE=2, AUDIT=256", "pass"))
-    assert "AUDIT" in cluster.nodes[0].machine.state.schemas["Right"].parts
+    deploy_all(cluster, release("READ=1"))
+    with pytest.raises(Refused, match=r"the default of Order\.right"):
+        deploy_all(cluster, release("READ=1, SHARE=2"))
+
+
+def test_a_flag_that_gets_its_first_bit_back_is_checked(declared):
+    first, second = (release(f"WRITE={bit}").replace("IntFlag", "Flag") for bit in (2, 4))
+    cluster = Cluster(first)
+    deploy_all(cluster, second)
+    cluster.call(node := cluster.nodes[0], "set", "a", node.program.module.Right.ALL)
+    with pytest.raises(Refused, match=r"Right\.WRITE now has a bit"):
+        deploy_all(cluster, first)

@@ -3,7 +3,7 @@
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from decimal import localcontext
 from functools import lru_cache
 from itertools import chain, islice
@@ -241,7 +241,9 @@ class _Admission(Inspection):
     def _named_bit(self, name: str, schema: Schema, own: Schema) -> str:
         """Look for a stored bit without a name, which only this member would store under one."""
         bits = {
-            key: part.first for key, part in schema.parts.items() if key not in schema.unchecked
+            key: part.renumbered or part.first
+            for key, part in schema.parts.items()
+            if key not in schema.unchecked
         }
         changed = [key for key, part in own.parts.items() if bits.get(key) != part.first]
         named = sum(int(own.parts[key].first or 0) for key in changed)
@@ -249,15 +251,22 @@ class _Admission(Inspection):
         def has_one(stored: Stored) -> bool:
             return bool(unnamed_bits(normalize(stored, {}, schema, json.loads)) & named)
 
-        defaults = self._in_defaults(name, self._recorded)  # Any of these classes may return.
-        carried = (f"the default of {at}" for at, one in defaults if has_one(one))
-        if changed and (where := self._find(name, has_one) or next(carried, "")):
+        def refusal(holder: str, advice: str) -> str:
             return (
-                f"{name}.{' or '.join(changed)} now has a bit that a value in {where} has without"
-                " a name, as from ALL = 0xFF, so members would store it differently; use a"
-                " bit that no value has, or first clear that bit in those values, unless they are"
-                " the defaults of a removed field; if this node is new, remove it before that"
+                f"{name}.{' or '.join(changed)} now has a bit that {holder} has without a name, as"
+                " from ALL = 0xFF, so members would store it differently; use a bit that no value"
+                f" has, {advice}"
             )
+
+        if not changed:
+            return ""
+        # Calls store a former default again once its field is removed, and any class may return.
+        for field, text in self._recorded_defaults:
+            if any(map(has_one, tried(list, instances_in(name, text)) or ())):
+                return refusal(f"the default of {field}", "since former defaults count too")
+        if where := self._find(name, has_one):
+            clear = "first clear that bit in those values; remove this node before, if it is new"
+            return refusal(f"a value in {where}", f"or {clear}")
         return ""
 
     def _changed_aliases(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:
@@ -380,7 +389,7 @@ class _Admission(Inspection):
         return next(filter(None, found), "")
 
     def _renamed_class(self, name: str, schema: Schema) -> str:
-        if schema.is_retired or schema.family == schemas.OBJECT:
+        if (schema.is_retired and not schema.is_returning) or schema.family == schemas.OBJECT:
             return ""
         in_use = {key for key, part in schema.parts.items() if not part.is_retired}
         present = {key for key, each in self._recorded.items() if not each.is_retired}
@@ -466,9 +475,7 @@ class _Admission(Inspection):
             for at, row, _ in self._rows(form.name)
             for one in [each for each, _ in walk(parse(row), form.name, False)] or (None,)
         )
-        in_defaults = (
-            (_moved_default, *each) for each in self._in_defaults(form.name, classes.BY_NAME)
-        )
+        in_defaults = ((_moved_default, *each) for each in self._in_defaults(form.name))
         found, features = chain(in_rows, in_defaults), features_at(SCHEMAS_VERSION)
         while step := list(islice(found, _STEP_VALUES)):
             with using(features), using_schemas(self._recorded), localcontext(DECIMAL_CONTEXT):
@@ -476,11 +483,11 @@ class _Admission(Inspection):
                 why = next(filter(None, trials), "")
             yield why
 
-    def _in_defaults(self, name: str, owners: Container[str]) -> Iterator[tuple[str, Stored]]:
+    def _in_defaults(self, name: str) -> Iterator[tuple[str, Stored]]:
         """Yield the instances in the defaults that calls store, also those of removed fields."""
         for owner, schema in self._recorded.items():
-            is_owner = owner in owners and schema.family in schemas.RECORDS
-            for key, part in schema.parts.items() if is_owner else ():
+            is_declared = isinstance(classes.BY_NAME.get(owner), classes.Record)
+            for key, part in schema.parts.items() if is_declared else ():
                 first = part.first if part.is_retired else None  # `_rows` fills in the others.
                 found = tried(list, instances_in(name, part.default, part.unvalidated, first))
                 yield from ((f"{owner}.{key}", one) for one in found or ())

@@ -72,6 +72,17 @@ class Inspection:
                     yield where, fill(text) if firsts else text, path in sets
 
     @cached_property
+    def _recorded_defaults(self) -> list[tuple[str, str]]:
+        """All those with instances, even of retired fields, after the name of their field."""
+        return [
+            (f"{name}.{key}", text)
+            for name, schema in self._recorded.items()
+            if schema.family in schemas.RECORDS
+            for key, part in schema.parts.items()
+            for text in filter(schemas.has_class, part.values())
+        ]
+
+    @cached_property
     def _first_defaults(self) -> list[tuple[str, str, str]]:
         """Those with instances, after their class and field; no method gets a retired one."""
         return [

@@ -50,9 +50,10 @@ class Succession:
             parts = {key: part for own in having for key, part in own.parts.items()}
             after = replace(having[0], parts=parts, number=0)
         elif self._stays_retired(name, before, having):
-            return None
+            after = replace(before, is_returning=bool(having))
         else:
-            after = replace(before, parts=_next_parts(before, having), is_retired=not having)
+            parts = _next_parts(before, having)
+            after = replace(before, parts=parts, is_retired=not having, is_returning=False)
         if after.family != OBJECT:
             returned = frozenset() if before is None else self._returned(name, before, after)
             is_replacement = self._is_replacement(name, before, after)
@@ -127,5 +128,7 @@ def _moved(key: str, part: Part, members: Sequence[Schema]) -> Part:
     # With a hash, stored keys rely on it.
     if len({each.is_compared for each in found}) == 1 and not members[0].hashing:
         part = part._replace(is_compared=found[0].is_compared)
+    if len({each.first for each in found}) == 1 and members[0].family == FLAG:
+        part = part._replace(renumbered=None if found[0].first == part.first else found[0].first)
     aliases = tuple(sorted({alias for each in found for alias in each.aliases}))
     return part._replace(is_retired=not found, aliases=aliases)

@@ -61,6 +61,7 @@ class Part(NamedTuple):
     written: str | None = None
     is_class_value: bool = False  # Only the class has this attribute, or the field's default.
     must_be_passed: bool = False  # The class's own constructor requires it, despite its default.
+    renumbered: str | None = None  # Of a flag: the bit on which members last agreed, unless first.
 
     @property
     def implied(self) -> str | None:
@@ -89,6 +90,7 @@ class Schema:
         is_replacement: It is new or has returned, and each member with it lacks another class. So
             it may be that class under another name.
         returned: The parts that were retired, and that only some members have again.
+        is_returning: It stays retired until all members have it, but some already do.
         codec: Of a recorded one: `codec.text_of` and `codec.parse_text`, for the modules below it.
         cache: For values that are derived from it.
     """
@@ -101,6 +103,7 @@ class Schema:
     is_retired: bool = False
     is_replacement: bool = False
     returned: frozenset[str] = frozenset()
+    is_returning: bool = False
     codec: Any = field(default=None, compare=False, repr=False)
     cache: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
 
@@ -136,7 +139,7 @@ class Schema:
         }
         parts = {name: written[part] for name, part in self.parts.items()}
         rest = [self.hashing, sorted(self.descriptors), self.is_retired]
-        rest += [self.is_replacement, sorted(self.returned)]
+        rest += [self.is_replacement, sorted(self.returned), self.is_returning]
         while rest and not rest[-1]:
             rest.pop()
         return json.dumps([self.family, self.number, parts, *rest], separators=(",", ":"))
@@ -150,7 +153,7 @@ class Schema:
 @lru_cache(1024)
 def _parse(
     text: str,
-) -> tuple[str, dict[str, Part], int, str, frozenset[str], bool, bool, frozenset[str]]:
+) -> tuple[str, dict[str, Part], int, str, frozenset[str], bool, bool, frozenset[str], bool]:
     """Parse a schema once, although each member announces it, and each change loads them all."""
     family, number, given, *rest = json.loads(text)
     usual = Part()
@@ -163,8 +166,8 @@ def _parse(
             raise ValueError(text)
     descriptors = frozenset(str(name) for names in rest[1:2] for name in names)
     returned = frozenset(name for names in rest[4:5] for name in names if name in parts)
-    hashing, is_retired, is_replacement = "".join(rest[:1]), any(rest[2:3]), any(rest[3:4])
-    return family, parts, number, hashing, descriptors, is_retired, is_replacement, returned
+    notes = any(rest[2:3]), any(rest[3:4]), returned, any(rest[5:6])
+    return family, parts, number, "".join(rest[:1]), descriptors, *notes
 
 
 def _part(aliases: Sequence[str] = (), **others: Any) -> Part:

@@ -26,6 +26,10 @@ SHAPES = {  # The releases of each class before it is replaced.
     "a dataclass without fields": [_DATACLASS % "pass"],
     "a dataclass that has lost its fields": [_DATACLASS % "a: int = 1", _DATACLASS % "pass"],
     "a named tuple without fields": [_TUPLE % "pass"],
+    "an open model": [
+        "import pydantic\nclass NAME(pydantic.BaseModel, extra='allow'): a: int = 1\n"
+        "build = raftd.storable(NAME)"
+    ],
     "an enum": ["NAME = raftd.storable(enum.Enum('NAME', 'A'))\ndef build(): return NAME.A"],
     "hooks": ["class NAME(list): pass\nbuild = raftd.storable(NAME, encode=list, decode=NAME)"],
 }
@@ -37,6 +41,7 @@ HISTORIES = (
     "a member has replayed the log",
     "removed",
     "returned",
+    "returned on two members",
     "a canary",
 )
 
@@ -98,10 +103,12 @@ def replace(shape, history):
     cluster.call(node, "make")
     for source in releases[1:]:
         deploy_all(cluster, source)
-    if history in ("removed", "returned"):
+    if history.startswith(("removed", "returned")):
         deploy_all(cluster, _SOURCE.format(""))
     if history == "returned":
         deploy_all(cluster, releases[-1])
+    for each in cluster.nodes[:2] if history == "returned on two members" else ():
+        deploy(cluster, each, releases[-1])
     if history == "a canary":  # A release with both classes is tried, and rolled back.
         for source in _SOURCE.format(SHAPES[shape][-1].replace("NAME", "New")) + releases[-1], None:
             deploy(cluster, node, source or releases[-1])

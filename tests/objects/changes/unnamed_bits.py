@@ -3,9 +3,12 @@
 The oracle: the value keeps its meaning on all members, or the release is refused with advice.
 """
 
+import random
+from contextlib import suppress
 from itertools import product
 
 from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Refused, Wrong
+from tests.objects.changes.renames import deploy
 
 _SOURCE = """
 import enum, raftd
@@ -70,6 +73,49 @@ def grant_meanwhile(kind, members, place):
         cluster.call(last, "revoke")
 
 
+HISTORIES = 100
+_ORDERS = """
+import dataclasses, enum, raftd
+Right = raftd.storable(enum.Flag("Right", dict({}, ALL=0xFF)))
+@raftd.storable
+@dataclasses.dataclass
+class Order: {}
+class Root(raftd.Replicated):
+    def __init__(self): self.held = []
+    @raftd.replicated
+    def add(self, value): self.held = [*self.held[-5:], value]
+"""
+_CHOICES = (
+    ("WRITE=2", "WRITE=4", "WRITE=2, SHARE=4", "WRITE=4, SHARE=2", "WRITE=2, AUDIT=256"),
+    ("right: object = Right.ALL", "right: object = None", "pass"),
+)
+
+
+def wander(number):
+    """Change flags and a default in turn. Members agree, and an unchanged one always starts."""
+    rng = random.Random(number)
+    present = [rng.choice(each) for each in _CHOICES]
+    cluster = Cluster(_ORDERS.format(*present))
+    for _ in range(8):
+        wanted, at = [*present], rng.randrange(len(present))
+        wanted[at] = rng.choice(_CHOICES[at])
+        with suppress(Refused):
+            deploy(cluster, cluster.nodes[0], _ORDERS.format(*wanted))
+            present = wanted
+        for node in *cluster.nodes, cluster.nodes[0]:
+            try:
+                deploy(cluster, node, _ORDERS.format(*present))
+            except Refused as error:
+                raise Wrong(f"a release that has started is refused: {error}") from None
+            module = node.program.enter()
+            # The first member cannot see a value that makes the later ones refuse its release.
+            is_uniform = node is cluster.nodes[-1]
+            value = rng.choice((None, module.Order(), module.Right.ALL)) if is_uniform else None
+            cluster.call(node, "add", value)
+        if len(cluster.running()) < len(cluster.nodes):
+            raise Wrong("a member has stopped")
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for (kind, members), place in product(CHANGES, PLACES) if CLUSTER_VERSION >= 4 else ():
@@ -83,3 +129,5 @@ def trials():
             grant_meanwhile,
             (kind, members, place),
         )
+    for number in range(HISTORIES) if CLUSTER_VERSION >= 4 else ():
+        yield f"history {number} of flags and defaults.", wander, (number,)
