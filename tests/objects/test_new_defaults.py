@@ -75,26 +75,3 @@ def test_a_new_field_and_a_changed_default_inside_it_take_two_releases(kind):
     roll_out(cluster, added)
     roll_out(cluster, both)
     assert [item.b.retries for item in cluster.nodes[-1].root.held] == [3] * 5 + [5]
-
-
-def test_a_default_that_cannot_be_copied_stops_no_member(declared):
-    source = """
-import dataclasses, threading, raftd
-class Gate:
-    def __init__(self, size): self.size, self.lock = size, threading.Lock()
-raftd.storable(Gate, encode=lambda gate: gate.size, decode=Gate)
-@raftd.storable
-@dataclasses.dataclass
-class Job: {}
-class Root(raftd.Replicated):
-    @raftd.replicated
-    def add(self): self.jobs = [*getattr(self, "jobs", ()), Job()]
-"""
-    cluster = Cluster(source.format("pass"))
-    cluster.call(cluster.nodes[0], "add")
-    for node in cluster.nodes:
-        node.start(Program(source.format("gate: Gate = Gate(3)")), node.checkpoint())
-        cluster.prepare(node)
-        cluster.call(node, "add")
-        assert [each.failure for each in cluster.nodes] == [""] * 3
-    assert [job.gate.size for job in node.root.jobs] == [3] * 4

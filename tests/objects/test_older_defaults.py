@@ -3,7 +3,7 @@
 import pytest
 
 from raftd.objects.apply import common_defaults
-from tests.objects.changes.cluster import Cluster, Refused
+from tests.objects.changes.cluster import Cluster, Program, Refused
 from tests.objects.changes.older_defaults import nested_trials, quick_trials, release, roll
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -89,3 +89,26 @@ def test_a_reversed_relation_must_not_contain_itself():
     roll(cluster, release("", ""))
     with pytest.raises(Refused, match=r"new field Inner\.part .* without end"):
         roll(cluster, release("dataclasses.field(default_factory=lambda: Outer())", ""))
+
+
+def test_a_default_that_cannot_be_copied_stops_no_member():
+    source = """
+import dataclasses, threading, raftd
+class Gate:
+    def __init__(self, size): self.size, self.lock = size, threading.Lock()
+raftd.storable(Gate, encode=lambda gate: gate.size, decode=Gate)
+@raftd.storable
+@dataclasses.dataclass
+class Job: {}
+class Root(raftd.Replicated):
+    @raftd.replicated
+    def add(self): self.jobs = [*getattr(self, "jobs", ()), Job()]
+"""
+    cluster = Cluster(source.format("pass"))
+    cluster.call(cluster.nodes[0], "add")
+    for node in cluster.nodes:
+        node.start(Program(source.format("gate: Gate = Gate(3)")), node.checkpoint())
+        cluster.prepare(node)
+        cluster.call(node, "add")
+        assert [each.failure for each in cluster.nodes] == [""] * 3
+    assert [job.gate.size for job in node.root.jobs] == [3] * 4
