@@ -43,7 +43,7 @@ class Handover:
     ) -> None:
         """Start a transfer if the members' reports call for one."""
         node = self._node
-        self._forget_attempts(unreached)
+        self._forget_attempts(unreached, refusals)
         if not node.is_leader:
             self._outranked_checks = 0
             return
@@ -55,18 +55,20 @@ class Handover:
         better = {peer_id for peer_id in able if able[peer_id] < missing}
         self._outranked_checks = self._outranked_checks + 1 if better else 0
         if node.id in refusals:
-            self._transfer(refusals[node.id].text, writable)
+            if not self._transfer(refusals[node.id].text, able.keys()):
+                self._for_snapshot(able, applied)
         elif not self._for_snapshot(able, applied) and self._outranked_checks >= _OUTRANKED_CHECKS:
             self._transfer("it reaches more members", better)
 
-    def _forget_attempts(self, unreached: _Unreached) -> None:
-        """Give a voter another turn after a while, a disconnection, or the repair of a link."""
+    def _forget_attempts(self, unreached: _Unreached, full: Container[int]) -> None:
+        """Give a voter another turn after a while, or once another obstacle has ended."""
         since = self._node.loop.time() - _RETRY_SECONDS
         self._attempts = {
             peer_id: attempt
             for peer_id, attempt in self._attempts.items()
             if attempt.at > since and self._node.cluster.reachable(peer_id)
-            if not unreached.get(peer_id, attempt.unreached) < attempt.unreached
+            if peer_id not in full
+            if attempt.unreached <= unreached.get(peer_id, attempt.unreached)
         }
 
     def _for_snapshot(self, able: _Unreached, applied: Mapping[int, int]) -> bool:

@@ -136,7 +136,7 @@ def index_of(snapshot_id: str) -> int:
     return int(snapshot_id.partition("-")[0])
 
 
-_SHORTAGES: Final = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN}
+SHORTAGES: Final = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN}
 """Errors of the process or the host. A new file may cure any other."""
 
 
@@ -389,7 +389,7 @@ class SnapshotStore:
 
     def _remove_if_inaccessible(self, file: SnapshotFile, error: OSError) -> bool:
         """Delete a snapshot if the error is its own; return whether it is."""
-        if error.errno in _SHORTAGES:
+        if error.errno in SHORTAGES:
             return False
         if error.errno != errno.ENOENT:
             self.on_unreadable(file, error)

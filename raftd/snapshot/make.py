@@ -26,6 +26,11 @@ from raftwire.errors import AdminError, Code
 RETRY_SECONDS: Final = 10.0
 """Delay before retrying a failed snapshot for a member, which asks again at every heartbeat."""
 
+_COMPRESSION_MAX: Final = 4
+"""A snapshot is expected to have at most so many times the size of the database."""
+_SHRUNK: Final = 0.8
+"""Below this fraction of its former size, a database is worth another attempt."""
+
 
 class Failure(NamedTuple):
     """Why a node has no snapshot to give, and what to do on its host."""
@@ -95,7 +100,8 @@ class SnapshotMaker:
         self._abandoned: asyncio.Task[SnapshotFile] | None = None
         self._verifications: dict[str, asyncio.Task[None]] = {}  # By the id of the file.
         self._index = 0
-        self._written = 0  # Bytes of the last attempt, if it has failed.
+        # Bytes of the last attempt, if it has failed, and of the database before it.
+        self._written = self._used = 0
         self._make_after = 0.0
         self._failure: Failure | None = None  # It holds until then.
         self._has_lost_file = False  # Since the last one was made.
@@ -225,10 +231,9 @@ class SnapshotMaker:
 
     async def _make(self) -> SnapshotFile:
         started = self._node.loop.time()
-        newest = self._files.latest()
         # Saving the state needs space too, and a failed database write would stop the node.
-        expected_size = max(self._written, newest.size if newest is not None else 0)
-        self._require_space(expected_size + self._applier.unsaved_bytes)
+        self._require_space(self._expected_size() + self._applier.unsaved_bytes)
+        self._written, self._used = 0, self._store.kv.disk_usage()
         hit("snapshot.begin")
         self._replica.save()
         writer = SnapshotWriter(self._files.directory, self._store, self._applier, now_ms())
@@ -252,6 +257,12 @@ class SnapshotMaker:
         took_ms = int((self._node.loop.time() - started) * 1000)
         self._node.log.info("snapshot made", index=file.header.index, bytes=file.size, ms=took_ms)
         return file
+
+    def _expected_size(self) -> int:
+        """Estimate the size from earlier files, unless much data has been deleted since."""
+        used, newest = self._store.kv.disk_usage(), self._files.latest()
+        last = 0 if newest is None else min(newest.size, used * _COMPRESSION_MAX)
+        return max(last, self._written if used > self._used * _SHRUNK else 0)
 
     def _require_space(self, size: int) -> None:
         """Raise OSError unless ``size`` more bytes leave --min-free-disk free for the log."""

@@ -16,7 +16,7 @@ from raft.eraftpb import Message
 from raftd.consensus.flush import Threads
 from raftd.consensus.loop import RaftLoop
 from raftd.duties.witnesses import Witnesses
-from raftd.snapshot.files import SnapshotFile, SnapshotManifest, SnapshotStore, index_of
+from raftd.snapshot.files import SHORTAGES, SnapshotFile, SnapshotManifest, SnapshotStore, index_of
 from raftd.storage.host_faults import explain
 from raftd.transport.dial import Dialer, OnFrame
 from raftwire.errors import Code
@@ -155,7 +155,9 @@ class Sender:
             return  # The member has caught up meanwhile, or only its answer was lost.
         if not self._files.find(self._unfinished.get(to, "")):
             return  # A new file replaces it.
-        if isinstance(cause, _OwnFileError):
+        if isinstance(cause, _OwnFileError) or (
+            isinstance(cause, OSError) and cause.errno in SHORTAGES
+        ):
             self._sync.snapshot_unavailable(to, reason, explain(cause).advice)
         else:
             self._sync.snapshot_failed(to, reason)

@@ -8,6 +8,8 @@ from raftd.consensus.causes import write_refusal
 from raftd.consensus.sync import Lag
 from raftd.duties.handover import Handover
 
+FULL = write_refusal("full", "")
+
 
 class Leader:
     """Node 1, which has no snapshot for voter 3. Nodes 4 and 5 are learners."""
@@ -43,8 +45,10 @@ class Leader:
         ({}, [2]),
         ({"unserved": [3, 4]}, [2]),
         ({"new_voters": {3}}, [2]),
+        ({"new_voters": {3}, "refusals": {1: FULL}}, [2]),
+        ({"refusals": {1: FULL, 2: FULL}}, []),
         ({"lagging": {2, 3}}, []),
-        ({"refusals": {2: write_refusal("full", "")}}, []),
+        ({"refusals": {2: FULL}}, []),
         ({"unreached": {2: {3}}}, []),
     ],
 )
@@ -55,14 +59,22 @@ def test_an_able_voter_is_asked_once(facts, asked):
 
 
 @pytest.mark.parametrize(
-    "change", [{"now": 301}, {"applied": {3: 9}}, {"missing": {2}}, {"unreached": {2: set()}}]
+    "change",
+    [
+        {"now": 301},
+        {"applied": {3: 9}},
+        {"missing": {2}},
+        {"unreached": {2: set()}},
+        {"unreached": {2: {4}}},
+        {"refusals": {2: FULL}},
+    ],
 )
 def test_it_gets_another_turn_after_a_change(change):
     leader = Leader()
     leader.unreached[2] = {5}
     assert leader.asks() == [2]
     vars(leader).update(change)
-    asked, leader.missing = leader.asks(), set()
+    asked, leader.missing, leader.refusals = leader.asks(), set(), {}
     assert asked + leader.asks() == [2]
 
 

@@ -18,14 +18,16 @@ from tests.unit.raftd.snapshot import test_snapshot as snapshots
 from tests.unit.raftd.snapshot.test_snapshot_space import log_near, session_offering
 
 
-def test_a_leader_that_has_no_descriptor_for_its_file_blames_itself(tmp_path):
+@pytest.mark.parametrize("connects", [True, False])
+def test_a_leader_without_descriptors_blames_itself(tmp_path, connects):
     files, node, progress = SnapshotStore(tmp_path), Mock(), Progress(1, 8)
     file = snapshots.made(files, *snapshots.node())
     node.config.heartbeat, node.raft.prs = 0, {2: progress}
     progress.become_snapshot(9)
 
     async def run():
-        sender = Sender(node, files, Mock(), AsyncMock(return_value=Mock()), Mock())
+        dial = AsyncMock(side_effect=[Mock() if connects else error])
+        sender = Sender(node, files, Mock(), dial, Mock())
         await sender._run(Message(to=2, snapshot=file.message()))
 
     error = OSError(errno.EMFILE, "Too many open files")

@@ -209,7 +209,16 @@ def test_an_attempt_that_has_filled_the_disk_is_not_repeated_without_more_space(
         settle()
 
     maker = SnapshotMaker(node, replica, SnapshotStore(tmp_path), Mock(in_steps=in_steps))
-    for _ in range(2):
+    for used, expected in (1000, 1), (1000, 1), (500, 2):
+        replica.store.kv.disk_usage = lambda used=used: used
         with pytest.raises(AdminError, match="must stay free"):
             asyncio.run(maker.fresh())
-    assert len(attempts) == 1
+        assert len(attempts) == expected
+
+
+def test_the_last_snapshot_does_not_count_once_the_data_has_shrunk(tmp_path):
+    files, replica = SnapshotStore(tmp_path), Mock()
+    file = snapshots.made(files, *snapshots.node())
+    replica.store.kv.disk_usage.side_effect = [file.size, 10]
+    maker = SnapshotMaker(Mock(), replica, files, Mock())
+    assert [maker._expected_size() for _ in range(2)] == [file.size, 40]
