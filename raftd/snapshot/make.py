@@ -165,6 +165,7 @@ class SnapshotMaker:
             # A file that can no longer be opened is replaced.
             with suppress(OSError), self._files.open(newest):
                 return newest
+        self._written = 0  # Deleted data may still be on the disk, so a command tries again.
         try:
             # A snapshot in progress may have started at an earlier index.
             file = await self._made()

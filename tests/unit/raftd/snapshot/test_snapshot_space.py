@@ -211,9 +211,12 @@ def test_an_attempt_that_has_filled_the_disk_is_not_repeated_without_more_space(
     maker = SnapshotMaker(node, replica, SnapshotStore(tmp_path), Mock(in_steps=in_steps))
     for used, expected in (1000, 1), (1000, 1), (500, 2):
         replica.store.kv.disk_usage = lambda used=used: used
-        with pytest.raises(AdminError, match="must stay free"):
-            asyncio.run(maker.fresh())
+        with pytest.raises(OSError, match="must stay free"):
+            asyncio.run(maker._make())
         assert len(attempts) == expected
+    with pytest.raises(AdminError, match="must stay free"):
+        asyncio.run(maker.fresh())
+    assert len(attempts) == 3, "a command always gets an attempt"
 
 
 def test_the_last_snapshot_does_not_count_once_the_data_has_shrunk(tmp_path):
