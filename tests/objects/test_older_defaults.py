@@ -112,3 +112,25 @@ class Root(raftd.Replicated):
         cluster.call(node, "add")
         assert [each.failure for each in cluster.nodes] == [""] * 3
     assert [job.gate.size for job in node.root.jobs] == [3] * 4
+
+
+def test_values_without_a_schema_do_not_share_such_a_default():
+    source = """
+import dataclasses, threading, raftd
+class Gate:
+    def __init__(self, size): self.size, self.lock = size, threading.Lock()
+    def __eq__(self, other): return self.size == other.size
+raftd.storable(Gate, encode=lambda gate: gate.size, decode=Gate)
+@raftd.storable
+@dataclasses.dataclass
+class Job: {}
+Root = raftd.ReplicatedDict
+"""
+    cluster = Cluster(source.format("pass"), 3)
+    node = cluster.nodes[0]
+    for key in "ab":
+        cluster.call(node, "set", key, node.program.module.Job())
+    field = "gate: Gate = dataclasses.field(default_factory=lambda: Gate(3))"
+    node.start(Program(source.format(field)), node.checkpoint())
+    node.root["a"].gate.size = 99
+    assert node.root["b"].gate.size == 3

@@ -4,7 +4,7 @@ import pytest
 
 from raftd.objects.apply import recording
 from tests.objects.changes import renames
-from tests.objects.changes.cluster import Cluster, Program
+from tests.objects.changes.cluster import Cluster, Program, Refused
 from tests.objects.changes.renames import deploy, deploy_all
 
 pytestmark = pytest.mark.usefixtures("declared")
@@ -152,3 +152,17 @@ def test_a_change_that_passes_the_check_of_its_size_is_recorded(between):
     limit = next(size for size in range(1000) if not recording.outgrown(state, size))
     assert recording.next_command(state, members, limit)
     assert not recording.next_command(state, members, limit - 1)
+
+
+@pytest.mark.parametrize("shape", ["an open model", "a dataclass that has lost its fields"])
+def test_a_member_that_missed_a_return_lets_no_rename_in(shape):
+    releases = [renames._SOURCE.format(each) for each in renames.SHAPES[shape]]
+    cluster, renamed = Cluster(releases[0]), releases[-1].replace("NAME", "New")
+    cluster.call(cluster.nodes[0], "make")
+    for source in *releases[1:], renames._SOURCE.format(""):
+        deploy_all(cluster, source)
+    for node in cluster.nodes[:2]:
+        deploy(cluster, node, releases[-1])
+    renames.start_on_older_data(cluster, renamed)
+    with pytest.raises(Refused, match="NAME is gone"):
+        deploy(cluster, cluster.nodes[0], renamed)

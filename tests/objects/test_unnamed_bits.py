@@ -115,3 +115,15 @@ def test_a_flag_that_gets_its_first_bit_back_is_checked(declared):
     cluster.call(node := cluster.nodes[0], "set", "a", node.program.module.Right.ALL)
     with pytest.raises(Refused, match=r"Right\.WRITE now has a bit"):
         deploy_all(cluster, first)
+
+
+def test_no_default_locks_out_a_flag_that_values_have_by_name(declared):
+    source = release("READ=1, SHARE=2").replace("@raftd.storable", "")
+    cluster = Cluster(source)
+    node = cluster.nodes[0]
+    for canary in release("READ=1", "right: object = Right.ALL"), source:
+        deploy(cluster, node, canary)
+    cluster.call(node, "set", "a", node.program.enter().Right.SHARE)
+    for each in source.replace("Right = raftd.storable", ""), source:
+        deploy_all(cluster, each)
+    assert cluster.call(node, "pop", "a").name == "SHARE"

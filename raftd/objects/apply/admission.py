@@ -246,27 +246,34 @@ class _Admission(Inspection):
             if key not in schema.unchecked
         }
         changed = [key for key, part in own.parts.items() if bits.get(key) != part.first]
-        named = sum(int(own.parts[key].first or 0) for key in changed)
 
-        def has_one(stored: Stored) -> bool:
-            return bool(unnamed_bits(normalize(stored, {}, schema, json.loads)) & named)
+        def taken(keys: list[str], stored: Stored) -> list[str]:
+            unnamed = unnamed_bits(normalize(stored, {}, schema, json.loads))
+            return [key for key in keys if int(own.parts[key].first or 0) & unnamed]
 
-        def refusal(holder: str, advice: str) -> str:
+        def refusal(keys: list[str], holder: str, advice: str) -> str:
             return (
-                f"{name}.{' or '.join(changed)} now has a bit that {holder} has without a name, as"
+                f"{name}.{' or '.join(keys)} now has a bit that {holder} has without a name, as"
                 " from ALL = 0xFF, so members would store it differently; use a bit that no value"
-                f" has, {advice}"
+                f" has, or {advice}"
             )
 
-        if not changed:
-            return ""
+        def is_needed(key: str) -> bool:
+            """A flag that values have by name must be able to return."""
+            part = schema.parts.get(key, schemas.Part())
+            is_same = (part.renumbered or part.first) == own.parts[key].first
+            return is_same and bool(self._holder_of(name, schema, key))
+
         # Calls store a former default again once its field is removed, and any class may return.
-        for field, text in self._recorded_defaults:
-            if any(map(has_one, tried(list, instances_in(name, text)) or ())):
-                return refusal(f"the default of {field}", "since former defaults count too")
-        if where := self._find(name, has_one):
-            clear = "first clear that bit in those values; remove this node before, if it is new"
-            return refusal(f"a value in {where}", f"or {clear}")
+        for field, text in self._recorded_defaults if changed else ():
+            for stored in tried(list, instances_in(name, text)) or ():
+                if keys := [key for key in taken(changed, stored) if not is_needed(key)]:
+                    other = "a class of another name; former defaults count too"
+                    return refusal(keys, f"the default of {field}", other)
+        for where, stored, _ in self._instances(name) if changed else ():
+            if keys := taken(changed, stored):
+                clear = "first clear that bit in those values (if this node is new, remove it)"
+                return refusal(keys, f"a value in {where}", clear)
         return ""
 
     def _changed_aliases(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:

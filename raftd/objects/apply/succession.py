@@ -36,7 +36,7 @@ class Succession:
         in_use = {
             name
             for name, schema in recorded.items()
-            if not schema.is_retired and schema.family != OBJECT
+            if schema.family != OBJECT
             if any(name in own for own in members)
         }
         self._lacking_none = [own for own in members if in_use <= own.keys()]

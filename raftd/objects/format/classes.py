@@ -312,13 +312,11 @@ class Record(Form):
 
     def initial(self, name: str) -> Any:
         """Return the value of a field in a new instance; None if it has none or a random one."""
-        value = _or_none(self._initials[name][0])
-        try:
-            return copy.deepcopy(value)
-        except HOST_FAULTS:
-            raise
-        except Exception:  # It may hold a lock, and still be storable. A constructor shares it too.
-            return value
+        return copy.deepcopy(self.shared_initial(name))
+
+    def shared_initial(self, name: str) -> Any:
+        """Return that value without a copy, which a lock in it would prevent."""
+        return _or_none(self._initials[name][0])
 
     def made(self, name: str, text: _Text) -> str | None:
         """Return the JSON of a factory whose values are not equal, if they are stored alike."""

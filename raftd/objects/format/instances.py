@@ -272,13 +272,18 @@ def initial_value(
     form: classes.Record, name: str, schema: Schema | None, text: Text, parse: Parse
 ) -> Any:
     """Return the value of a field that is neither stored nor recorded."""
+    if schema is None and (copied := tried(lambda: [form.initial(name)])):
+        return copied[0]
     # Decoded as it will be once it is recorded, so that a method gets its sets in a fixed order.
-    made = None if schema is None else _initial_text(form, name, text)
+    made = _initial_text(form, name, text)
     return form.initial(name) if made is None else as_unstored(new_value, made, parse)
 
 
 def _initial_text(form: classes.Record, name: str, text: Text) -> str | None:
-    return form.made(name, text) or text(form.initial(name))
+    if made := form.made(name, text):
+        return made
+    copied = tried(form.initial, name)
+    return text(form.shared_initial(name) if copied is None else copied)
 
 
 def _is_initial(
