@@ -227,7 +227,10 @@ class AsyncConnection(asyncio.Protocol):
             late = max(0.0, (self._progress_at or now) - began_at)
             limit = deadline if prepared else min(connect_by + late, max(connect_by, deadline))
             if now >= limit:
-                raise (not_taken if prepared else self._timed_out)(channel.endpoint)
+                if not self._progress_at:  # This process is late, and has not even tried the node.
+                    await asyncio.sleep(0)
+                timed_out = not_taken if prepared else self._timed_out
+                raise self._unreachable or timed_out(channel.endpoint)
             if not prepared:
                 self.flush_soon()
             changed: asyncio.Future[None] = self.loop.create_future()

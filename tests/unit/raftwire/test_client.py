@@ -23,6 +23,7 @@ import uvloop
 
 import raftwire
 from raftwire import admin, kv
+from raftwire._transport._attempts import GRACE_S, Attempts
 from raftwire.admin import Request, Response
 from raftwire.client import Client
 from raftwire.errors import AdminError, Code, LocalError, Outcome
@@ -383,6 +384,14 @@ def test_no_socket(make: Make, short_dir: Path) -> None:
     assert caught.value.exit_code == 3
     assert str(short_dir / "a") in caught.value.message
     assert str(short_dir / "b") in caught.value.message
+
+
+def test_a_retry_that_begins_late_still_names_the_cause(make, short_dir, monkeypatch):
+    after = Attempts.after
+    # As if the process had been stalled beyond the deadline.
+    monkeypatch.setattr(Attempts, "after", lambda *args: after(*args) + 0.1 + GRACE_S)
+    with pytest.raises(AdminError, match="raftd does not run here"):
+        make(str(short_dir / "absent"), timeout=0.1)("propose", b"x")
 
 
 def test_a_dead_socket_is_passed_over(make: Make, node: Node, short_dir: Path) -> None:
