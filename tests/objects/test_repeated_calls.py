@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from raftd.consensus.forwarded import lacks_error
 from raftd.objects.calling.retries import Retries, Unanswered
 from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
 from raftd.state_machine.hosted import ApplyOutcome
@@ -58,6 +59,19 @@ def test_after_a_change_of_the_class(kind, change, in_batch):
     assert (error.outcome, error.retryable) == ("not_applied", False)
     assert "may have been applied" in str(error)
     assert len(node.root.held) == 1
+
+
+def test_a_refused_number_does_not_hide_the_earlier_versions_of_a_call():
+    source = "import enum, raftd\nRight = raftd.storable(enum.Flag('Right', 'READ'))"
+    module = Cluster(f"{source}\nRoot = raftd.ReplicatedDict").nodes[0].program.enter()
+    retries = _retries(module.Right.READ, "order")
+    first = _retries(module.Right.READ, "order").command(CLUSTER_VERSION)
+    retries.version = 2
+    lacks = lacks_error({1: "Right.READ = 1"}, in_every_version=True)
+    for error in AdminError(Code.REFUSED, "another command"), lacks:
+        retries.command(CLUSTER_VERSION)
+        retries.after(error)
+    assert retries.command(CLUSTER_VERSION) == first
 
 
 def test_after_a_rollback_of_the_method():

@@ -1,5 +1,7 @@
 """A new member of a flag must not take a bit that stored values have without a name."""
 
+from itertools import permutations, product
+
 import pytest
 
 from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
@@ -30,6 +32,15 @@ Right = raftd.storable(enum.IntFlag("Right", dict({flags}, ALL=0xFF)))
 class Order: {field}
 Root = raftd.ReplicatedDict
 """
+
+
+def send_number(cluster, client, right, node):
+    """Store a flag as a client of 0.3.0 does that has the classes of one member."""
+    client.program.enter()
+    call = ObjectCall(MethodSpec(outcome, "set", ""), "", ("a", right), {})
+    command = call.without_notes().command(utf8=True)
+    node.program.enter()
+    cluster.propose(node, command)
 
 
 def test_a_newcomer_that_names_a_bit_lets_it_be_cleared_but_not_stored(declared):
@@ -77,14 +88,10 @@ def test_a_number_from_a_former_client_needs_the_names_that_it_gets(declared, ro
     for node in cluster.nodes[:rolled_back]:
         deploy(cluster, node, release("READ=1"))
 
-    def send(right):
-        call = ObjectCall(MethodSpec(outcome, "set", ""), "", ("a", right), {})
-        cluster.propose(node, call.without_notes().command(utf8=True))
-
     node = cluster.nodes[-1]
     with pytest.raises(Refused, match=r"Right\.SHARE"):
-        send(node.program.enter().Right.ALL)
-    send(node.program.enter().Right.READ)
+        send_number(cluster, node, node.program.enter().Right.ALL, node)
+    send_number(cluster, node, node.program.enter().Right.READ, node)
     assert len(cluster.running()) == 3
 
 
@@ -127,3 +134,34 @@ def test_no_default_locks_out_a_flag_that_values_have_by_name(declared):
     for each in source.replace("Right = raftd.storable", ""), source:
         deploy_all(cluster, each)
     assert cluster.call(node, "pop", "a").name == "SHARE"
+
+
+NUMBERINGS = ("READ=1, ADMIN=2", "READ=1, SHARE=2, ADMIN=4", "READ=1, ADMIN=2, SHARE=4")
+
+
+@pytest.mark.parametrize(("first", "second"), list(permutations(NUMBERINGS, 2)))
+def test_a_number_from_a_former_client_keeps_its_meaning_or_is_refused(declared, first, second):
+    before, after = (release(each).replace("IntFlag", "Flag") for each in (first, second))
+    cluster = Cluster(before)
+    for upgraded in cluster.nodes:
+        deploy(cluster, upgraded, after)
+        for client, node in product(cluster.nodes, repeat=2):
+            for right in client.program.enter().Right:
+                try:
+                    send_number(cluster, client, right, node)
+                except Refused:
+                    assert right.name != "READ"
+                else:
+                    assert cluster.call(client, "pop", "a").name == right.name
+
+
+def test_the_refusal_of_a_number_says_what_to_do(declared):
+    before, after = (release(each).replace("IntFlag", "Flag") for each in NUMBERINGS[:2])
+    cluster = Cluster(before)
+    deploy_all(cluster, after)
+    node = cluster.nodes[0]
+    share = node.program.enter().Right.SHARE
+    with pytest.raises(Refused, match=r"Right\.ADMIN = 2.*upgrade raftd in that client"):
+        send_number(cluster, node, share, node)
+    cluster.call(node, "set", "a", share)
+    assert cluster.call(node, "pop", "a") is share

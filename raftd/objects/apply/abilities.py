@@ -292,12 +292,16 @@ class Abilities:
     def blocks_caller(self, data: bytes) -> bool:
         """Return whether it is a fault of a member's code, and felt, if a command is refused.
 
-        The node's own commands wait for an upgrade.
+        The node's own commands wait for an upgrade. An outdated number is the fault of the client.
         """
         try:
-            return self._parse(data).command.name not in (INITIALIZE, recording.RECORD)
+            command = self._parse(data).command
         except (RecursionError, Unreadable):
             return False
+        numbers = (need for need in command.needs if need[0] == "bit of")
+        if any(_lacks_numbering(_own_flag(name), flag) for _, name, flag in numbers):
+            return False
+        return command.name not in (INITIALIZE, recording.RECORD)
 
     def shortfall(self, members: list[frozenset[str]], features: frozenset[str]) -> str:
         """Return something that all members have, and a node with these features lacks."""
@@ -392,6 +396,11 @@ def _lacking(need: Need, announced: _Announced) -> str:
             return f"{name}.{part}"
         case "hash", outer, inner if outer in announced.classes:
             return _lacking(("class", inner), announced)
+        case "bit of", name, flag if _lacks_numbering(announced.schemas.get(name), flag):
+            return (
+                f"{name}.{flag}, for a client of 0.3.0 that sends only the number (upgrade raftd in"
+                " that client)"
+            )
         case "bits", name, bits if flag := _other_flag(announced, name, int(bits)):
             return f"the same {name}.{flag} as this node, for a value with its bit as a number"
         case "class", name, classes.EXTRA, key if _has_field(announced, name, key):
@@ -399,10 +408,20 @@ def _lacking(need: Need, announced: _Announced) -> str:
     return ""
 
 
+def _own_flag(name: str) -> schemas.Schema | None:
+    form = classes.BY_NAME.get(name)
+    return own_schema(form) if isinstance(form, classes.Flag) else None
+
+
+def _lacks_numbering(schema: schemas.Schema | None, flag: str) -> bool:
+    """Return whether a member has the class without ``NAME = bit``."""
+    key, _, bit = flag.rpartition(" = ")
+    return schema is not None and schema.parts.get(key, schemas.Part()).first != bit
+
+
 def _other_flag(announced: _Announced, name: str, bits: int) -> str:
     """Return a name under which only one of this node and a member would store one of the bits."""
-    form = classes.BY_NAME.get(name)
-    own = _flags_in(own_schema(form) if isinstance(form, classes.Flag) else None, bits)
+    own = _flags_in(_own_flag(name), bits)
     return min(own ^ _flags_in(announced.schemas.get(name), bits), default=("",))[0]
 
 

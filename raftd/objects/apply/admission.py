@@ -5,7 +5,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from decimal import localcontext
-from functools import lru_cache
+from functools import cache, lru_cache
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -240,16 +240,12 @@ class _Admission(Inspection):
 
     def _named_bit(self, name: str, schema: Schema, own: Schema) -> str:
         """Look for a stored bit without a name, which only this member would store under one."""
-        bits = {
-            key: part.renumbered or part.first
-            for key, part in schema.parts.items()
-            if key not in schema.unchecked
-        }
+        bits = {key: part.bit for key, part in schema.parts.items() if key not in schema.unchecked}
         changed = [key for key, part in own.parts.items() if bits.get(key) != part.first]
 
-        def taken(keys: list[str], stored: Stored) -> list[str]:
+        def taken(stored: Stored) -> list[str]:
             unnamed = unnamed_bits(normalize(stored, {}, schema, json.loads))
-            return [key for key in keys if int(own.parts[key].first or 0) & unnamed]
+            return [key for key in changed if int(own.parts[key].first or 0) & unnamed]
 
         def refusal(keys: list[str], holder: str, advice: str) -> str:
             return (
@@ -258,20 +254,20 @@ class _Admission(Inspection):
                 f" has, or {advice}"
             )
 
+        @cache
         def is_needed(key: str) -> bool:
             """A flag that values have by name must be able to return."""
-            part = schema.parts.get(key, schemas.Part())
-            is_same = (part.renumbered or part.first) == own.parts[key].first
+            is_same = key in schema.parts and schema.parts[key].bit == own.parts[key].first
             return is_same and bool(self._holder_of(name, schema, key))
 
         # Calls store a former default again once its field is removed, and any class may return.
         for field, text in self._recorded_defaults if changed else ():
             for stored in tried(list, instances_in(name, text)) or ():
-                if keys := [key for key in taken(changed, stored) if not is_needed(key)]:
+                if keys := [key for key in taken(stored) if not is_needed(key)]:
                     other = "a class of another name; former defaults count too"
                     return refusal(keys, f"the default of {field}", other)
         for where, stored, _ in self._instances(name) if changed else ():
-            if keys := taken(changed, stored):
+            if keys := taken(stored):
                 clear = "first clear that bit in those values (if this node is new, remove it)"
                 return refusal(keys, f"a value in {where}", clear)
         return ""
@@ -438,10 +434,10 @@ class _Admission(Inspection):
 
     def _holder_of(self, name: str, schema: Schema, key: str) -> str:
         """Return an attribute or a default that needs this member or version of a class."""
-        return self._find(name, lambda stored: key in parts_in(stored, schema))
 
-    def _find(self, name: str, has_it: Callable[[Stored], bool]) -> str:
-        """Return an attribute or a default with such an instance of a class."""
+        def has_it(stored: Stored) -> bool:
+            return key in parts_in(stored, schema)
+
         if where := next((at for at, one, _ in self._instances(name) if has_it(one)), ""):
             return where
         for owner, record in self._recorded.items():

@@ -169,6 +169,10 @@ class Retries:
         if error.code == Code.REFUSED and len(self._forms) > 1:
             self._forms, self._first_refusal = self._forms[1:], error
             return 0.0
+        if self._first_refusal is not None and error.details.get("reason") == "lacks":
+            # Unlike the first form, this one has flags as numbers, which may have moved.
+            self._unsupported = error if self._may_have_run else self._unsupported
+            error = self._first_refusal
         if self._first_refusal is not None and error.code in (Code.REFUSED, Code.TOO_LARGE):
             error = self._first_refusal
         too_new = _is_version_too_new(error)

@@ -31,7 +31,7 @@ from raftd.objects.format import carried, classes, instances, log, placeholders,
 from raftd.objects.format.features import OUTSIDE, applying, converting, using, using_schemas
 from raftd.objects.format.instances import Stored
 from raftd.objects.format.nesting import parse_without_stack
-from raftd.objects.format.notes import CARRIED, EXACT, VERSION
+from raftd.objects.format.notes import CARRIED, EXACT, NAMES, VERSION
 from raftd.objects.format.placeholders import Unknown
 from raftd.objects.format.schemas import FLAG, OPEN_MODEL, RECORDS, Schema, has_class
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet, in_order
@@ -625,7 +625,9 @@ class _Decoder:
                     new = partial(instances.new_value, parse=self._value)
                     stored = instances.normalize(stored, defaults, schema.for_new_instances, new)
                     if schema.family == FLAG:
-                        self._needs.update(instances.needs_of_flag(stored))
+                        self._needs.update(
+                            instances.needs_of_flag(stored, schema, has_names=NAMES in found)
+                        )
                 payload = [name, stored.data]
             elif form is not None and rest:
                 data = {key: defaults[key] for key in form.names if key in defaults} | data

@@ -62,9 +62,18 @@ def needs(form: classes.Form | None, stored: Stored) -> Iterable[str]:
     return () if form is None else map(str, form.needs(stored.data))
 
 
-def needs_of_flag(normalized: Stored) -> Iterable[tuple[str, str, str]]:
-    """A client of 0.3.0 sends only a number, for which the schema may have retired names."""
-    yield from (("class", normalized.name, flag) for flag in needs(None, normalized))
+def needs_of_flag(
+    normalized: Stored, schema: Schema, *, has_names: bool
+) -> Iterable[tuple[str, str, str]]:
+    """Yield what members need for a flag.
+
+    A client of 0.3.0 sends only a number, which gets the names that its bits first had. If a member
+    has other names for them, so may that client.
+    """
+    for flag in needs(None, normalized):
+        yield "class", normalized.name, flag
+        if not has_names:
+            yield "bit of", normalized.name, f"{flag} = {_bit(flag, schema)}"
     if bits := unnamed_bits(normalized):
         yield "bits", normalized.name, str(bits)
 

@@ -67,6 +67,11 @@ class Part(NamedTuple):
     def implied(self) -> str | None:
         return self.written or self.first
 
+    @property
+    def bit(self) -> str | None:
+        """Of a flag: the bit on which members last agreed."""
+        return self.renumbered or self.first
+
     def values(self) -> list[str]:
         texts = self.first, self.default, self.unvalidated, self.written
         return [each for each in texts if each is not None]
