@@ -3,7 +3,8 @@
 Once a second, each member reports whether it refuses writes, its wall clock, a digest of its
 applied state, and which members it reaches. These reports are used in four ways:
 
-* Writes are refused only if a majority is full. A full follower still forwards its clients' writes.
+* Writes are refused if a majority is full, or a leader that cannot hand over. A full follower still
+  forwards its clients' writes.
 * `raftd.duties.handover` moves the leadership to a voter that would serve better.
 * `raftd.duties.witnesses` compares the digests.
 * Before a step of a membership change the leader calls the roll. Each member that hears of it

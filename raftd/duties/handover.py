@@ -74,6 +74,8 @@ class Handover:
     def _for_snapshot(self, able: _Unreached, applied: Mapping[int, int]) -> bool:
         """Let another voter try to provide a snapshot; return whether one was asked."""
         needs = {(member, applied.get(member, 0)) for member in self._node.cluster.sync.unserved()}
+        if not needs:
+            return False
         tried = {k: self._attempts[k].needs if k in self._attempts else set() for k in able}
         candidates = {
             peer_id
