@@ -44,6 +44,9 @@ _BY_NUMBER: Final = {
     errno.ENOSPC: HostFault.DISK_FULL,
     errno.EDQUOT: HostFault.DISK_FULL,
     errno.EIO: HostFault.DISK_ERROR,
+    errno.ESTALE: HostFault.DISK_ERROR,
+    errno.EBADMSG: HostFault.DISK_ERROR,  # ext4 and XFS: a wrong checksum of their own.
+    getattr(errno, "EUCLEAN", errno.EIO): HostFault.DISK_ERROR,  # Linux: a damaged file system.
     errno.EROFS: HostFault.READ_ONLY,
     errno.EACCES: HostFault.FILE_PERMISSION,
     errno.EPERM: HostFault.FILE_PERMISSION,

@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import errno
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -14,6 +16,7 @@ import pytest
 import raftd
 from raftctl.ports import free_port
 from raftd.offline import opening
+from raftd.offline.__main__ import _report
 from raftd.storage.host_faults import HostFault
 from raftd.storage.kvstore import DataChanged, StoreError
 from raftd.storage.wal import wal_files
@@ -147,3 +150,10 @@ def test_a_node_that_changes_its_files_while_they_are_read(stopped, monkeypatch,
     ):
         assert store.hard_state.term == stopped[1].status().term
     stopped[1].kill()
+
+
+@pytest.mark.parametrize("number", [errno.EIO, errno.ESTALE, errno.EBADMSG, errno.EUCLEAN])
+def test_an_offline_command_blames_a_failing_file_system(number):
+    code, message, status = _report(OSError(number, os.strerror(number)))
+    assert (code, status) == ("DISK_ERROR", 74)
+    assert "dmesg" in message
