@@ -226,7 +226,7 @@ class KeyValueStore(Protocol):
         """Note how many lookups a command has made so far; slow ones widen the cache."""
 
     def tune(self) -> None:
-        """Adapt the caches and write buffers to the amount of data; called regularly."""
+        """Adapt to the amount of data and of free space; called regularly."""
 
     def disk_usage(self) -> int:
         """Return the bytes the store's files take."""

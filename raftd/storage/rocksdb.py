@@ -58,7 +58,7 @@ from raftd.storage.kvstore import (
     StoreReadError,
     StoreWriteError,
 )
-from raftd.storage.rocksdb_options import MemoryBudget, options_for
+from raftd.storage.rocksdb_options import DiskBudget, MemoryBudget, options_for
 from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
 from raftd.storage.sync_mark import SyncMark, read_sync_mark
 from raftwire._folders import sync_dir, sync_parents
@@ -165,7 +165,7 @@ class RocksStore:
             torn.drop()
         if hold_tables:
             options.set_max_open_files(-1)
-        self._budget = MemoryBudget()
+        self._budget, self._disk_budget = MemoryBudget(), DiskBudget()
         with contextlib.ExitStack() as cleanup:
             self._db = _open_database(
                 self._db_path, options, self._budget, cleanup, read_only=read_only, create=create
@@ -411,7 +411,10 @@ class RocksStore:
     def position(self) -> Position:
         """Return the newest sequence number, and the number of the newest WAL file."""
         self._check_open()
-        return Position(self._db.latest_sequence_number(), _newest_wal(self._db_path))
+        try:
+            return Position(self._db.latest_sequence_number(), _newest_wal(self._db_path))
+        except OSError as error:
+            self._read_failed(error)
 
     def widen_cache(self, cf: ColumnFamily) -> None:
         """Prepare for many lookups of neighbouring keys, until the next `tune`."""
@@ -422,9 +425,10 @@ class RocksStore:
         self._budget.note_lookups(cf, count)
 
     def tune(self) -> None:
-        """Adapt the caches and write buffers to the amount of data."""
+        """Adapt the caches and write buffers to the data, and the compactions to the free space."""
         self._check_open()
         self._budget.adapt(self._tables)
+        self._disk_budget.adapt(self._tables, self.free_bytes())
 
     def disk_usage(self) -> int:
         """Return the bytes allocated to the database; snapshots and saved states do not count.

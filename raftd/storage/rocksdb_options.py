@@ -3,7 +3,7 @@
 import contextlib
 import time
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import rocksdict
 
@@ -38,6 +38,59 @@ _WAL_BYTES_MAX: Final = 64 * MIB
 _OPEN_FILES_MAX: Final = 256
 _BACKGROUND_JOBS: Final = 2
 """Threads for flushes and compactions."""
+
+LOW_SPACE_BYTES: Final = 1024 * MIB
+"""With less free space compactions are kept small, until twice as much is free."""
+
+
+class _Sizes(NamedTuple):
+    """The options that decide how much one compaction writes, by their names in RocksDB."""
+
+    max_bytes_for_level_base: int
+    target_file_size_base: int
+    max_compaction_bytes: int
+
+
+_SMALL: Final = _Sizes(12 * MIB, 4 * MIB, 16 * MIB)
+
+
+def _usual_sizes(family: ColumnFamily | None) -> _Sizes:
+    if family in _LOOKED_UP:
+        # Level 0 is also compacted when it reaches the size of the base level, and RocksDB adds to
+        # its size the bytes that its deleted ranges cover: for the history, as many again.
+        base, table = 2 * _LEVEL_0_BYTES, 16 * MIB
+    elif family is ColumnFamily.LOG:
+        base, table = 64 * MIB, 8 * MIB
+    else:
+        base, table = 16 * MIB, 64 * MIB
+    return _Sizes(base, table, 25 * table)  # The default factor of RocksDB.
+
+
+class DiskBudget:
+    """Keeps the compactions of one open database small while its disk has little free space.
+
+    A compaction frees its input only after it has written all its output. With the usual sizes
+    that takes several times the default of ``--min-free-disk``.
+    """
+
+    def __init__(self) -> None:
+        self._is_low = False
+
+    def adapt(self, tables: Sequence[rocksdict.Rdict], free: int) -> None:
+        """Choose the sizes for so many free bytes; ``tables`` is indexed by column family."""
+        is_low = free < LOW_SPACE_BYTES * (2 if self._is_low else 1)
+        if is_low != self._is_low:
+            self._is_low = is_low
+            for family in (ColumnFamily.LOG, *_LOOKED_UP):
+                sizes = _SMALL if is_low else _usual_sizes(family)
+                _set_options(tables[family], **sizes._asdict())
+
+
+def _set_options(table: rocksdict.Rdict, **changes: int) -> None:
+    # This also writes a file, which fails on a full disk. A node must keep running then, and
+    # rocksdict has no narrower type for the error.
+    with contextlib.suppress(Exception):
+        table.set_options({name: str(value) for name, value in changes.items()})
 
 
 class MemoryBudget:
@@ -99,14 +152,11 @@ class MemoryBudget:
             if size == before:
                 continue
             self._sizes[family] = self._cache_bytes[family] = size
-            changes = {
-                "write_buffer_size": str(size),
-                "level0_file_num_compaction_trigger": str(_level_0_files(size)),
-            }
-            # This also writes a file, which fails on a full disk. A node must keep running then,
-            # and rocksdict has no narrower type for the error.
-            with contextlib.suppress(Exception):
-                tables[family].set_options(changes)
+            _set_options(
+                tables[family],
+                write_buffer_size=size,
+                level0_file_num_compaction_trigger=_level_0_files(size),
+            )
         for family, cache in self.caches.items():
             cache.set_capacity(self._cache_bytes[family])
 
@@ -153,15 +203,12 @@ def options_for(
     files = 32 if family is ColumnFamily.LOG else _level_0_files(_MEMTABLE_BYTES)
     options.set_level_zero_file_num_compaction_trigger(files)
     options.set_max_write_buffer_number(_MEMTABLES_MAX)
-    is_large = family is ColumnFamily.LOG or family in _LOOKED_UP
     options.set_write_buffer_size(_MEMTABLE_BYTES if family in _LOOKED_UP else _LOG_MEMTABLE_BYTES)
-    options.set_max_bytes_for_level_base((64 if is_large else 16) * MIB)
-    if is_large:
-        options.set_target_file_size_base((8 if family is ColumnFamily.LOG else 16) * MIB)
+    sizes = _usual_sizes(family)
+    options.set_max_bytes_for_level_base(sizes.max_bytes_for_level_base)
+    options.set_target_file_size_base(sizes.target_file_size_base)
+    options.set_max_compaction_bytes(sizes.max_compaction_bytes)
     if family in _LOOKED_UP:
-        # Level 0 is also compacted when it reaches this size, and RocksDB adds to its size the
-        # bytes that its deleted ranges cover: for the history, as many again.
-        options.set_max_bytes_for_level_base(2 * _LEVEL_0_BYTES)
         # A scan steps over deleted keys, however few pairs it is to return.
         options.add_compact_on_deletion_collector_factory(*_DELETED_RUN)
         # Most lookups are for keys that the memtable does not have.

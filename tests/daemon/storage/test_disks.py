@@ -404,6 +404,17 @@ def test_without_descriptors_open_connections_are_served_and_new_ones_wait(
     wait_for("new connections to be served", lambda: leader.status() is not None)
 
 
+def test_a_new_term_without_descriptors_names_the_limit() -> None:
+    with running_cluster(3) as cluster:
+        leader = cluster[cluster.settle()]
+        with leader.client() as client, contextlib.suppress(AdminError):
+            client.status()
+            client.waits_for_restarts = False
+            resource.prlimit(leader.pid, resource.RLIMIT_NOFILE, (3, 3))
+            client.transfer_leader(leader.id % 3 + 1, timeout=2)
+        stopped_by_its_disk(leader, "Too many open files", status=LIMIT)
+
+
 def test_a_store_without_descriptors_stops_its_node() -> None:
     with running_cluster(1) as cluster, cluster[1].client(30.0) as client:
         node = cluster[1]
