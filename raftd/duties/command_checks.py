@@ -138,9 +138,10 @@ class CommandChecks:
                     return _changing_error(lacking)
         lacking = {k: encodable(str(what)) for k, what in lacking.items()}
         blocks_caller = getattr(hosted.machine, "_raftd_blocks_caller", None)
-        if is_current and (blocks_caller is None or (always and blocks_caller(command))):
-            now = self._node.loop.time()
-            self._lacked |= {k: (what[:_TEXT_MAX], known[k], now) for k, what in lacking.items()}
+        for node_id, what in lacking.items() if is_current else ():
+            features = known.get(node_id, {}).get(hosted.name, frozenset())
+            if blocks_caller is None or (always and blocks_caller(command, features)):
+                self._lacked[node_id] = what[:_TEXT_MAX], known[node_id], self._node.loop.time()
         return lacks_error(lacking, in_every_version=bool(always))
 
     def _lacking(

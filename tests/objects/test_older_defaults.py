@@ -134,3 +134,19 @@ Root = raftd.ReplicatedDict
     node.start(Program(source.format(field)), node.checkpoint())
     node.root["a"].gate.size = 99
     assert node.root["b"].gate.size == 3
+
+
+def test_older_values_get_a_default_that_can_be_neither_copied_nor_stored():
+    source = """
+import dataclasses, types, raftd
+@raftd.storable
+@dataclasses.dataclass
+class Job: number: int; {}
+Root = raftd.ReplicatedDict
+"""
+    cluster = Cluster(source.format(""), 3)
+    node = cluster.nodes[0]
+    cluster.call(node, "set", "a", node.program.module.Job(1))
+    field = "tags: object = dataclasses.field(default_factory=lambda: types.MappingProxyType({}))"
+    node.start(Program(source.format(field)), node.checkpoint())
+    assert (node.root["a"].number, node.root["a"].tags) == (1, {})

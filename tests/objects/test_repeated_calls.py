@@ -61,17 +61,30 @@ def test_after_a_change_of_the_class(kind, change, in_batch):
     assert len(node.root.held) == 1
 
 
-def test_a_refused_number_does_not_hide_the_earlier_versions_of_a_call():
+def _flag():
     source = "import enum, raftd\nRight = raftd.storable(enum.Flag('Right', 'READ'))"
-    module = Cluster(f"{source}\nRoot = raftd.ReplicatedDict").nodes[0].program.enter()
-    retries = _retries(module.Right.READ, "order")
-    first = _retries(module.Right.READ, "order").command(CLUSTER_VERSION)
-    retries.version = 2
+    return Cluster(f"{source}\nRoot = raftd.ReplicatedDict").nodes[0].program.enter().Right.READ
+
+
+def _refuse_name_and_number(retries):
     lacks = lacks_error({1: "Right.READ = 1"}, in_every_version=True)
     for error in AdminError(Code.REFUSED, "another command"), lacks:
         retries.command(CLUSTER_VERSION)
         retries.after(error)
-    assert retries.command(CLUSTER_VERSION) == first
+
+
+def test_a_refused_number_does_not_hide_the_earlier_versions_of_a_call():
+    retries = _retries(flag := _flag(), "order")
+    retries.version = 2
+    _refuse_name_and_number(retries)
+    assert retries.command(CLUSTER_VERSION) == _retries(flag, "order").command(CLUSTER_VERSION)
+
+
+def test_a_refused_number_ends_a_repetition():
+    key = _lose_answer(_retries(flag := _flag()), False)
+    with pytest.raises(AdminError, match="may have been applied") as raised:
+        _refuse_name_and_number(_retries(flag, key))
+    assert raised.value.outcome == "not_applied"
 
 
 def test_after_a_rollback_of_the_method():

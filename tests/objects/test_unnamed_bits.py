@@ -7,7 +7,7 @@ import pytest
 from raftd.objects.format.calls import MethodSpec, ObjectCall, outcome
 from tests.objects.changes import unnamed_bits
 from tests.objects.changes.cluster import Cluster, Program, Refused
-from tests.objects.changes.renames import deploy, deploy_all
+from tests.objects.changes.renames import deploy, deploy_all, start_on_older_data
 
 
 @pytest.mark.parametrize("place", unnamed_bits.PLACES)
@@ -34,11 +34,15 @@ Root = raftd.ReplicatedDict
 """
 
 
+def with_number(right):
+    call = ObjectCall(MethodSpec(outcome, "set", ""), "", ("a", right), {})
+    return call.without_notes().command(utf8=True)
+
+
 def send_number(cluster, client, right, node):
     """Store a flag as a client of 0.3.0 does that has the classes of one member."""
     client.program.enter()
-    call = ObjectCall(MethodSpec(outcome, "set", ""), "", ("a", right), {})
-    command = call.without_notes().command(utf8=True)
+    command = with_number(right)
     node.program.enter()
     cluster.propose(node, command)
 
@@ -128,8 +132,8 @@ def test_no_default_locks_out_a_flag_that_values_have_by_name(declared):
     source = release("READ=1, SHARE=2").replace("@raftd.storable", "")
     cluster = Cluster(source)
     node = cluster.nodes[0]
-    for canary in release("READ=1", "right: object = Right.ALL"), source:
-        deploy(cluster, node, canary)
+    start_on_older_data(cluster, release("READ=1", "right: object = Right.ALL"))
+    deploy_all(cluster, source)
     cluster.call(node, "set", "a", node.program.enter().Right.SHARE)
     for each in source.replace("Right = raftd.storable", ""), source:
         deploy_all(cluster, each)
@@ -163,5 +167,33 @@ def test_the_refusal_of_a_number_says_what_to_do(declared):
     share = node.program.enter().Right.SHARE
     with pytest.raises(Refused, match=r"Right\.ADMIN = 2.*upgrade raftd in that client"):
         send_number(cluster, node, share, node)
+    with pytest.raises(Refused, match=r"Right\.ADMIN = 2"):  # A rollback would replay it as 4.
+        send_number(cluster, node, type(share).ADMIN, node)
     cluster.call(node, "set", "a", share)
     assert cluster.call(node, "pop", "a") is share
+
+
+def test_health_blames_no_member_for_a_number(declared):
+    before, after = (release(each).replace("IntFlag", "Flag") for each in NUMBERINGS[:2])
+    cluster = Cluster(before)
+    first, second, last = cluster.nodes
+    deploy(cluster, last, after)
+    deploy(cluster, second, before.replace("Right = raftd.storable", ""))
+    command = with_number(first.program.enter().Right.ADMIN)
+    assert not first.machine._raftd_blocks_caller(command, last.announced)
+    assert first.machine._raftd_blocks_caller(command, second.announced)
+
+
+@pytest.mark.parametrize("case", unnamed_bits.CANARIES)
+@pytest.mark.sample(5)
+def test_the_defaults_of_a_canary_split_no_members(declared, case):
+    unnamed_bits.try_canary(*case)
+
+
+def test_a_new_default_waits_until_its_bits_have_lost_their_names(declared):
+    cluster = Cluster(release("READ=1, SHARE=2").replace("@raftd.storable", ""))
+    both = release("READ=1", "right: object = Right.ALL")
+    with pytest.raises(Refused, match=r"Order\.right.*Right\.SHARE.*all members first"):
+        deploy_all(cluster, both)
+    for source in both.replace("@raftd.storable", ""), both:
+        deploy_all(cluster, source)

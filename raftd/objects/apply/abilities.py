@@ -289,7 +289,7 @@ class Abilities:
         except (ValueError, TypeError, LookupError, RecursionError):
             return False
 
-    def blocks_caller(self, data: bytes) -> bool:
+    def blocks_caller(self, data: bytes, features: frozenset[str]) -> bool:
         """Return whether it is a fault of a member's code, and felt, if a command is refused.
 
         The node's own commands wait for an upgrade. An outdated number is the fault of the client.
@@ -299,7 +299,7 @@ class Abilities:
         except (RecursionError, Unreadable):
             return False
         numbers = (need for need in command.needs if need[0] == "bit of")
-        if any(_lacks_numbering(_own_flag(name), flag) for _, name, flag in numbers):
+        if any(_lacking(need, _announced(features)) for need in numbers):
             return False
         return command.name not in (INITIALIZE, recording.RECORD)
 
@@ -408,11 +408,6 @@ def _lacking(need: Need, announced: _Announced) -> str:
     return ""
 
 
-def _own_flag(name: str) -> schemas.Schema | None:
-    form = classes.BY_NAME.get(name)
-    return own_schema(form) if isinstance(form, classes.Flag) else None
-
-
 def _lacks_numbering(schema: schemas.Schema | None, flag: str) -> bool:
     """Return whether a member has the class without ``NAME = bit``."""
     key, _, bit = flag.rpartition(" = ")
@@ -421,7 +416,8 @@ def _lacks_numbering(schema: schemas.Schema | None, flag: str) -> bool:
 
 def _other_flag(announced: _Announced, name: str, bits: int) -> str:
     """Return a name under which only one of this node and a member would store one of the bits."""
-    own = _flags_in(_own_flag(name), bits)
+    form = classes.BY_NAME.get(name)
+    own = _flags_in(own_schema(form) if isinstance(form, classes.Flag) else None, bits)
     return min(own ^ _flags_in(announced.schemas.get(name), bits), default=("",))[0]
 
 

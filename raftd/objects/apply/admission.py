@@ -14,6 +14,7 @@ from raftd.objects.apply.former_defaults import FormerDefaults
 from raftd.objects.apply.inspection import (
     Inspection,
     decoded,
+    defaults_of,
     instances_in,
     parts_in,
     walk,
@@ -129,6 +130,7 @@ class _Admission(Inspection):
                 yield self._merged_keys(name, schema, own[name])
             if schema.family == schemas.FLAG:
                 yield self._named_bit(name, schema, own[name])
+                yield self._freed_bit(name, schema, own[name])
             yield from self._changed_aliases(name, schema, own[name])
             if isinstance(form := classes.BY_NAME.get(name), classes.Hooks):
                 yield without_objects(self._changed_hooks, form)
@@ -270,6 +272,27 @@ class _Admission(Inspection):
             if keys := taken(stored):
                 clear = "first clear that bit in those values (if this node is new, remove it)"
                 return refusal(keys, f"a value in {where}", clear)
+        return ""
+
+    def _freed_bit(self, name: str, schema: Schema, own: Schema) -> str:
+        """Look for a new default with an unnamed bit that the other members still name.
+
+        It may be recorded from this member alone, and would stay after a rollback.
+        """
+        freed = {
+            key: int(part.bit or 0)
+            for key, part in schema.parts.items()
+            if not part.is_retired and own.parts.get(key, schemas.Part()).first != part.bit
+        }
+        declared = own_schemas(self._state, self._state.declared) if freed else {}
+        for field, text in sorted({*defaults_of(declared)} - {*self._recorded_defaults}):
+            for stored in tried(list, instances_in(name, text)) or ():
+                unnamed = unnamed_bits(normalize(stored, {}, schema, json.loads))
+                if key := next((key for key, bit in freed.items() if bit & unnamed), ""):
+                    return (
+                        f"the new default of {field} has the former bit of {name}.{key} without a"
+                        f" name, as from ALL = 0xFF; run the change of {name} on all members first"
+                    )
         return ""
 
     def _changed_aliases(self, name: str, schema: Schema, own: Schema) -> Iterator[str]:

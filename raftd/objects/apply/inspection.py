@@ -73,14 +73,7 @@ class Inspection:
 
     @cached_property
     def _recorded_defaults(self) -> list[tuple[str, str]]:
-        """All those with instances, even of retired fields, after the name of their field."""
-        return [
-            (f"{name}.{key}", text)
-            for name, schema in self._recorded.items()
-            if schema.family in schemas.RECORDS
-            for key, part in schema.parts.items()
-            for text in filter(schemas.has_class, part.values())
-        ]
+        return defaults_of(self._recorded)
 
     @cached_property
     def _first_defaults(self) -> list[tuple[str, str, str]]:
@@ -113,6 +106,17 @@ def walk(data: Any, name: str | None, is_key: bool) -> Iterator[tuple[Stored, bo
     elif type(data) in (dict, list):
         for item in data.values() if type(data) is dict else data:
             yield from walk(item, name, is_key)
+
+
+def defaults_of(owners: Mapping[str, Schema]) -> list[tuple[str, str]]:
+    """Return all defaults with instances, even of retired fields, after the name of their field."""
+    return [
+        (f"{name}.{key}", text)
+        for name, schema in owners.items()
+        if schema.family in schemas.RECORDS
+        for key, part in schema.parts.items()
+        for text in filter(schemas.has_class, part.values())
+    ]
 
 
 def instances_in(name: str, *defaults: str | None) -> Iterator[Stored]:

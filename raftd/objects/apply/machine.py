@@ -228,8 +228,8 @@ class ObjectMachine(StateMachine):
     def _raftd_is_met(self, prerequisite: bytes) -> bool:
         return self._abilities.is_met(prerequisite)
 
-    def _raftd_blocks_caller(self, command: bytes) -> bool:
-        return self._abilities.blocks_caller(command)
+    def _raftd_blocks_caller(self, command: bytes, features: frozenset[str]) -> bool:
+        return self._abilities.blocks_caller(command, features)
 
     def _raftd_has_unstored(self) -> bool:
         return bool(self.state.unstored) and self.state.sends_initial_values

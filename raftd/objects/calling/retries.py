@@ -171,7 +171,7 @@ class Retries:
             return 0.0
         if self._first_refusal is not None and error.details.get("reason") == "lacks":
             # Unlike the first form, this one has flags as numbers, which may have moved.
-            self._unsupported = error if self._may_have_run else self._unsupported
+            self._unsupported = self._unsupported if self._unknown_since is None else error
             error = self._first_refusal
         if self._first_refusal is not None and error.code in (Code.REFUSED, Code.TOO_LARGE):
             error = self._first_refusal

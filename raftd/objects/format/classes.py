@@ -292,7 +292,9 @@ class Record(Form):
 
     def read(self, data: Any) -> Any:
         """Make an instance; fields that ``data`` lacks get their default."""
-        fields = {name: data[name] if name in data else self._default(name) for name in self.names}
+        fields = {
+            name: data[name] if name in data else self.new_default(name) for name in self.names
+        }
         others = {k: v for k, v in data.items() if k not in fields and k not in self._stored}
         if self._own:
             fields = {self.own_name(name): value for name, value in fields.items()}
@@ -305,7 +307,8 @@ class Record(Form):
     def _make(self, kind: Any, fields: dict[str, Any], others: dict[str, Any]) -> Any:
         raise NotImplementedError
 
-    def _default(self, name: str) -> Any:
+    def new_default(self, name: str) -> Any:
+        """Return a copy of a field's constant, or the value of its factory."""
         if name not in self._factories:
             return copy.deepcopy(self.defaults.get(name))
         return _or_none(_constant_of(self._factories[name]))

@@ -70,12 +70,14 @@ def needs_of_flag(
     A client of 0.3.0 sends only a number, which gets the names that its bits first had. If a member
     has other names for them, so may that client.
     """
-    for flag in needs(None, normalized):
-        yield "class", normalized.name, flag
-        if not has_names:
-            yield "bit of", normalized.name, f"{flag} = {_bit(flag, schema)}"
-    if bits := unnamed_bits(normalized):
+    flags, bits = needs(None, normalized), unnamed_bits(normalized)
+    yield from (("class", normalized.name, flag) for flag in flags)
+    if bits:
         yield "bits", normalized.name, str(bits)
+    for flag, part in () if has_names else schema.parts.items():
+        # The log would have a present bit without its name, so a replay could give another flag.
+        if flag in flags or (int(part.renumbered or 0) & bits and not part.is_retired):
+            yield "bit of", normalized.name, f"{flag} = {part.first}"
 
 
 def unnamed_bits(normalized: Stored) -> int:
@@ -284,8 +286,10 @@ def initial_value(
     if schema is None and (copied := tried(lambda: [form.initial(name)])):
         return copied[0]
     # Decoded as it will be once it is recorded, so that a method gets its sets in a fixed order.
-    made = _initial_text(form, name, text)
-    return form.initial(name) if made is None else as_unstored(new_value, made, parse)
+    if (made := _initial_text(form, name, text)) is not None:
+        return as_unstored(new_value, made, parse)
+    copied = tried(lambda: [form.initial(name)])
+    return copied[0] if copied else form.new_default(name)
 
 
 def _initial_text(form: classes.Record, name: str, text: Text) -> str | None:

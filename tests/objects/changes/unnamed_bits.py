@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import product
 
 from tests.objects.changes.cluster import CLUSTER_VERSION, Cluster, Program, Refused, Wrong
-from tests.objects.changes.renames import deploy
+from tests.objects.changes.renames import deploy, deploy_all
 
 _SOURCE = """
 import enum, raftd
@@ -116,6 +116,34 @@ def wander(number):
             raise Wrong("a member has stopped")
 
 
+def _with_classes(flags, field):
+    """Return a release; a class for which None is given is not declared."""
+    source = _ORDERS.format(flags or "WRITE=2", field or "pass")
+    source = source if field else source.replace("@raftd.storable", "")
+    return source if flags else source.replace("Right = raftd.storable", "")
+
+
+def try_canary(flags, earlier_field, canary_flags, canary_field):
+    """One member tries a release. Its defaults stay recorded, and must never split the members."""
+    cluster = Cluster(_with_classes(flags, earlier_field))
+    first, *_, last = cluster.nodes
+    deploy_all(cluster, _with_classes(flags, None))
+    with suppress(Refused):
+        deploy(cluster, last, _with_classes(canary_flags, canary_field))
+    try:
+        deploy(cluster, last, _with_classes(flags, None))
+        for source in _with_classes(flags, "pass"), _with_classes(None, "pass"):
+            for node in cluster.nodes:
+                deploy(cluster, node, source)
+                with suppress(Refused):
+                    cluster.call(first, "add", first.program.enter().Order())
+    except Refused as error:
+        raise Wrong(f"the canary has blocked a release: {error}") from None
+
+
+CANARIES = list(product(_CHOICES[0], (None, *_CHOICES[1]), _CHOICES[0], _CHOICES[1][:2]))
+
+
 def trials():
     """Yield the name of each trial, a function that raises Wrong, and its arguments."""
     for (kind, members), place in product(CHANGES, PLACES) if CLUSTER_VERSION >= 4 else ():
@@ -131,3 +159,5 @@ def trials():
         )
     for number in range(HISTORIES) if CLUSTER_VERSION >= 4 else ():
         yield f"history {number} of flags and defaults.", wander, (number,)
+    for case in CANARIES if CLUSTER_VERSION >= 4 else ():
+        yield f"a canary with flags and defaults {case}.", try_canary, case
