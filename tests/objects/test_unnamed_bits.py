@@ -193,7 +193,16 @@ def test_the_defaults_of_a_canary_split_no_members(declared, case):
 def test_a_new_default_waits_until_its_bits_have_lost_their_names(declared):
     cluster = Cluster(release("READ=1, SHARE=2").replace("@raftd.storable", ""))
     both = release("READ=1", "right: object = Right.ALL")
-    with pytest.raises(Refused, match=r"Order\.right.*Right\.SHARE.*all members first"):
+    with pytest.raises(Refused, match=r"Order\.right.*Right\.SHARE.*first, with a default"):
         deploy_all(cluster, both)
     for source in both.replace("@raftd.storable", ""), both:
         deploy_all(cluster, source)
+
+
+def test_health_blames_a_member_that_lacks_the_flag_of_a_number(declared):
+    cluster = Cluster(release("READ=1, SHARE=2"))
+    first, _, last = cluster.nodes
+    deploy(cluster, last, release("READ=1"))
+    command = with_number(first.program.enter().Right.SHARE)
+    assert "client" not in first.machine.lacks(command, last.announced)
+    assert first.machine._raftd_blocks_caller(command, last.announced)

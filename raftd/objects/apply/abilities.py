@@ -409,9 +409,9 @@ def _lacking(need: Need, announced: _Announced) -> str:
 
 
 def _lacks_numbering(schema: schemas.Schema | None, flag: str) -> bool:
-    """Return whether a member has the class without ``NAME = bit``."""
+    """Return whether a member has the flag of ``NAME = bit`` at another bit."""
     key, _, bit = flag.rpartition(" = ")
-    return schema is not None and schema.parts.get(key, schemas.Part()).first != bit
+    return schema is not None and key in schema.parts and schema.parts[key].first != bit
 
 
 def _other_flag(announced: _Announced, name: str, bits: int) -> str:

@@ -291,7 +291,8 @@ class _Admission(Inspection):
                 if key := next((key for key, bit in freed.items() if bit & unnamed), ""):
                     return (
                         f"the new default of {field} has the former bit of {name}.{key} without a"
-                        f" name, as from ALL = 0xFF; run the change of {name} on all members first"
+                        f" name, as from ALL = 0xFF; run the change of {name} on all members first,"
+                        " with a default that lacks this bit"
                     )
         return ""
 
