@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft import InvariantViolation
-from raftd.consensus.flush import Threads
+from raftd.consensus.flush import SETTLE_BYTES, Threads
 from raftd.consensus.log_size import InheritedLog
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
@@ -241,8 +241,9 @@ class SnapshotMaker:
 
         def settle() -> None:
             writer.settle()
-            self._written = writer.stream.tell()
-            self._require_space(0)
+            # It stops a step early, or the node would refuse writes and hand over for a moment.
+            self._written = writer.stream.tell() + SETTLE_BYTES
+            self._require_space(0, margin=SETTLE_BYTES)
 
         try:
             await self._threads.in_steps(writer.step, writer.stream, settle)
@@ -265,11 +266,11 @@ class SnapshotMaker:
         last = 0 if newest is None else min(newest.size, used * _COMPRESSION_MAX)
         return max(last, self._written if used > self._used * _SHRUNK else 0)
 
-    def _require_space(self, size: int) -> None:
+    def _require_space(self, size: int, margin: int = 0) -> None:
         """Raise OSError unless ``size`` more bytes leave --min-free-disk free for the log."""
         min_free = self._config.min_free_disk
         free = self._store.kv.free_bytes()
-        if free < size + min_free:
+        if free < size + margin + min_free:
             needed = f"it needs about {size} more bytes; " if size else ""
             raise OSError(
                 f"{needed}the disk has {free} bytes free, and {min_free} must stay free"

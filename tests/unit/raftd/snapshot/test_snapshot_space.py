@@ -9,7 +9,7 @@ import pytest
 
 from raft import Config, MemStorage, RawNode
 from raft.eraftpb import Entry, Message, MsgSnapshot, Snapshot
-from raftd.consensus.flush import Threads
+from raftd.consensus.flush import SETTLE_BYTES, Threads
 from raftd.consensus.persist import Replica
 from raftd.snapshot.files import SnapshotManifest, SnapshotStore
 from raftd.snapshot.make import SnapshotMaker
@@ -225,3 +225,19 @@ def test_the_last_snapshot_does_not_count_once_the_data_has_shrunk(tmp_path):
     replica.store.kv.disk_usage.side_effect = [file.size, 10]
     maker = SnapshotMaker(Mock(), replica, files, Mock())
     assert [maker._expected_size() for _ in range(2)] == [file.size, 40]
+
+
+def test_a_snapshot_that_does_not_fit_leaves_the_reserve_untouched(tmp_path):
+    node, replica = Mock(), Replica(*snapshots.node())
+    node.config.min_free_disk, free = 8 * SETTLE_BYTES, [int(10.5 * SETTLE_BYTES)]
+    replica.store.kv.free_bytes = lambda: free[-1]
+
+    async def in_steps(step, stream, settle):
+        while True:
+            free.append(free[-1] - SETTLE_BYTES)
+            settle()
+
+    maker = SnapshotMaker(node, replica, SnapshotStore(tmp_path), Mock(in_steps=in_steps))
+    with pytest.raises(OSError, match="must stay free"):
+        asyncio.run(maker._make())
+    assert min(free) >= node.config.min_free_disk
