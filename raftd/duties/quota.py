@@ -58,11 +58,12 @@ class Quota:
         config, written = self._config, self._writer.bytes_written
         self.used, self.free = self._disk.disk_usage(), self._disk.free_bytes()
         self._disk.tune()
-        left = self.free - config.min_free_disk
+        backlog = self._disk.compaction_backlog()
+        left = self.free - backlog - config.min_free_disk
         if config.quota:
             left = min(left, config.quota - self.used)
         self._measure_at = written + max(left // 8, MIB // 4)
-        self._update_alarm()
+        self._update_alarm(backlog)
         low = self.free < config.min_free_disk / _LOW_SPACE or (
             config.quota and self.used > config.quota * _LOW_SPACE
         )
@@ -76,7 +77,7 @@ class Quota:
             self._compaction.reclaim(thorough=True)
         self._duties.make_room()
 
-    def _update_alarm(self) -> None:
+    def _update_alarm(self, backlog: int) -> None:
         config = self._config
         full = self.error is not None
         quota = config.quota * (_ALARM_CLEARS if full else 1.0)
@@ -88,11 +89,12 @@ class Quota:
                 "delete keys or keep less history, which is accepted meanwhile, or raise --quota",
                 {"limit": "quota", "value": self.used, "cap": config.quota},
             )
-        elif config.min_free_disk and self.free < min_free:
+        elif config.min_free_disk and self.free - backlog < min_free:
             how = "less than" if self.free < config.min_free_disk else "still too close to"
+            due = f"; compactions are about to need {backlog} bytes" if backlog else ""
             self._raise_alarm(
                 f"its disk has {self.free} bytes free, {how} --min-free-disk "
-                f"{config.min_free_disk}",
+                f"{config.min_free_disk}{due}",
                 "free space on that disk, or lower --min-free-disk",
                 {"limit": "min_free_disk", "value": self.free, "cap": config.min_free_disk},
             )

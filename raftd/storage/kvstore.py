@@ -228,6 +228,9 @@ class KeyValueStore(Protocol):
     def tune(self) -> None:
         """Adapt to the amount of data and of free space; called regularly."""
 
+    def compaction_backlog(self) -> int:
+        """Return the further free bytes that compactions need because writes have outrun them."""
+
     def disk_usage(self) -> int:
         """Return the bytes the store's files take."""
 

@@ -58,8 +58,9 @@ from raftd.storage.kvstore import (
     StoreReadError,
     StoreWriteError,
 )
-from raftd.storage.rocksdb_options import DiskBudget, MemoryBudget, options_for
+from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
+from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions
 from raftd.storage.sync_mark import SyncMark, read_sync_mark
 from raftwire._folders import sync_dir, sync_parents
 
@@ -165,7 +166,8 @@ class RocksStore:
             torn.drop()
         if hold_tables:
             options.set_max_open_files(-1)
-        self._budget, self._disk_budget = MemoryBudget(), DiskBudget()
+        self._budget = MemoryBudget()
+        is_small = not read_only and had_small_compactions(self._db_path)
         with contextlib.ExitStack() as cleanup:
             self._db = _open_database(
                 self._db_path, options, self._budget, cleanup, read_only=read_only, create=create
@@ -180,6 +182,7 @@ class RocksStore:
             self._db.get_column_family_handle(family.name.lower()) for family in ColumnFamily
         ]
         self._tables = [self._db.get_column_family(family.name.lower()) for family in ColumnFamily]
+        self._disk_budget = DiskBudget(self._tables, is_small=is_small)
         self.recovered = Position(self._db.latest_sequence_number(), wal_found)
 
     # -- opening ---------------------------------------------------------------------------------
@@ -368,6 +371,7 @@ class RocksStore:
         """
         self._deletes = self._earlier_deletes = 0
         self.flush()
+        self._disk_budget.before_rewrite(self.free_bytes())
         bounds = sorted({table["start_key"] for table in self._db.live_files()})
         for family in ColumnFamily:
             for start, end in pairwise([None, *bounds, None]):
@@ -428,7 +432,12 @@ class RocksStore:
         """Adapt the caches and write buffers to the data, and the compactions to the free space."""
         self._check_open()
         self._budget.adapt(self._tables)
-        self._disk_budget.adapt(self._tables, self.free_bytes())
+        self._disk_budget.adapt(self.free_bytes(), self._usage or self.disk_usage())
+
+    def compaction_backlog(self) -> int:
+        """Return the further free bytes that compactions need because writes have outrun them."""
+        self._check_open()
+        return self._disk_budget.backlog()
 
     def disk_usage(self) -> int:
         """Return the bytes allocated to the database; snapshots and saved states do not count.

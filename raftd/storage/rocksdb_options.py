@@ -39,11 +39,8 @@ _OPEN_FILES_MAX: Final = 256
 _BACKGROUND_JOBS: Final = 2
 """Threads for flushes and compactions."""
 
-LOW_SPACE_BYTES: Final = 1024 * MIB
-"""With less free space compactions are kept small, until twice as much is free."""
 
-
-class _Sizes(NamedTuple):
+class CompactionSizes(NamedTuple):
     """The options that decide how much one compaction writes, by their names in RocksDB."""
 
     max_bytes_for_level_base: int
@@ -51,10 +48,8 @@ class _Sizes(NamedTuple):
     max_compaction_bytes: int
 
 
-_SMALL: Final = _Sizes(12 * MIB, 4 * MIB, 16 * MIB)
-
-
-def _usual_sizes(family: ColumnFamily | None) -> _Sizes:
+def usual_sizes(family: ColumnFamily | None) -> CompactionSizes:
+    """Return the sizes for a disk with enough free space."""
     if family in _LOOKED_UP:
         # Level 0 is also compacted when it reaches the size of the base level, and RocksDB adds to
         # its size the bytes that its deleted ranges cover: for the history, as many again.
@@ -63,30 +58,11 @@ def _usual_sizes(family: ColumnFamily | None) -> _Sizes:
         base, table = 64 * MIB, 8 * MIB
     else:
         base, table = 16 * MIB, 64 * MIB
-    return _Sizes(base, table, 25 * table)  # The default factor of RocksDB.
+    return CompactionSizes(base, table, 25 * table)  # The default factor of RocksDB.
 
 
-class DiskBudget:
-    """Keeps the compactions of one open database small while its disk has little free space.
-
-    A compaction frees its input only after it has written all its output. With the usual sizes
-    that takes several times the default of ``--min-free-disk``.
-    """
-
-    def __init__(self) -> None:
-        self._is_low = False
-
-    def adapt(self, tables: Sequence[rocksdict.Rdict], free: int) -> None:
-        """Choose the sizes for so many free bytes; ``tables`` is indexed by column family."""
-        is_low = free < LOW_SPACE_BYTES * (2 if self._is_low else 1)
-        if is_low != self._is_low:
-            self._is_low = is_low
-            for family in (ColumnFamily.LOG, *_LOOKED_UP):
-                sizes = _SMALL if is_low else _usual_sizes(family)
-                _set_options(tables[family], **sizes._asdict())
-
-
-def _set_options(table: rocksdict.Rdict, **changes: int) -> None:
+def set_options(table: rocksdict.Rdict, **changes: int) -> None:
+    """Change the options of an open column family."""
     # This also writes a file, which fails on a full disk. A node must keep running then, and
     # rocksdict has no narrower type for the error.
     with contextlib.suppress(Exception):
@@ -152,7 +128,7 @@ class MemoryBudget:
             if size == before:
                 continue
             self._sizes[family] = self._cache_bytes[family] = size
-            _set_options(
+            set_options(
                 tables[family],
                 write_buffer_size=size,
                 level0_file_num_compaction_trigger=_level_0_files(size),
@@ -204,7 +180,7 @@ def options_for(
     options.set_level_zero_file_num_compaction_trigger(files)
     options.set_max_write_buffer_number(_MEMTABLES_MAX)
     options.set_write_buffer_size(_MEMTABLE_BYTES if family in _LOOKED_UP else _LOG_MEMTABLE_BYTES)
-    sizes = _usual_sizes(family)
+    sizes = usual_sizes(family)
     options.set_max_bytes_for_level_base(sizes.max_bytes_for_level_base)
     options.set_target_file_size_base(sizes.target_file_size_base)
     options.set_max_compaction_bytes(sizes.max_compaction_bytes)

@@ -301,6 +301,9 @@ class MemoryStore:
     def tune(self) -> None:
         """There is nothing to adapt."""
 
+    def compaction_backlog(self) -> int:
+        return 0
+
     def disk_usage(self) -> int:
         """Return the bytes of all keys and values."""
         return sum(

@@ -164,6 +164,7 @@ RULES = {
             "raftd.storage.rocksdb_options",
             "raftd.storage.rocksdb_salvage",
             "raftd.storage.rocksdb_scans",
+            "raftd.storage.rocksdb_space",
         ),
     ),
     "what the simulator runs has no clock, socket or thread": Rule(

@@ -5,12 +5,15 @@ import random
 import re
 import shutil
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
+from raftd.duties.quota import Quota
 from raftd.storage.data_dir import INITIALIZING
 from raftd.storage.kvstore import ColumnFamily
 from raftd.storage.rocksdb import RocksStore
+from raftd.storage.rocksdb_space import had_small_compactions
 from raftwire import AdminError
 from raftwire.errors import Code
 from raftwire.limits import KIB, MIB
@@ -28,31 +31,66 @@ def largest_compaction(data_dir):
     return max(map(int, re.findall(r"Compacted .* => (\d+) bytes", rocksdb_log(data_dir))))
 
 
-def write_and_reclaim(store, count, rng):
+def write(store, count, rng):
     for _ in range(count):
         batch = store.new_batch()
         batch.put(ColumnFamily.STATE, rng.randbytes(8), VALUE)
         store.write(batch)
-    store.reclaim()
 
 
-@pytest.mark.parametrize(
-    ("free_mib", "is_small"), [([70], True), ([70, 1500], True), ([70, 3000], False)]
-)
+def leave(store, mebibytes):
+    """Let a store see so much free space for some seconds."""
+    store.free_bytes = lambda: mebibytes * MIB
+    for _ in ColumnFamily:
+        store.tune()
+
+
+def create(path):
+    store = RocksStore.create(path)
+    store.side_delete(INITIALIZING)
+    leave(store, 3000)
+    return closing(store)
+
+
+@pytest.mark.parametrize(("free_mib", "is_small"), [(70, True), (3000, False)])
 def test_compactions_are_small_while_space_is_low(tmp_path, free_mib, is_small):
     rng = random.Random(0)
-    with closing(RocksStore.create(tmp_path)) as store:
-        store.side_delete(INITIALIZING)
-        write_and_reclaim(store, 360, rng)
+    with create(tmp_path) as store:
+        write(store, 360, rng)
+        store.reclaim()
     for path in (tmp_path / "db").glob("LOG*"):
         path.unlink()
     with closing(RocksStore.open(tmp_path)) as store:
-        for free in free_mib:
-            store.free_bytes = lambda free=free: free * MIB
-            store.tune()
-        write_and_reclaim(store, 10, rng)
+        leave(store, free_mib)
+        assert not had_small_compactions(tmp_path / "db"), "the change itself might not fit"
+        write(store, 10, rng)
+        store.reclaim()
         assert sum(1 for _ in store.scan(ColumnFamily.STATE)) == 370
     assert (largest_compaction(tmp_path) < 48 * MIB) == is_small
+
+
+def test_the_sizes_outlast_restarts_until_there_is_space_again(tmp_path):
+    with create(tmp_path) as store:
+        leave(store, 900)
+    for free_mib, is_small in (10, True), (1500, True), (3000, False), (1500, False):
+        with closing(RocksStore.open(tmp_path)) as store:
+            leave(store, free_mib)
+        assert had_small_compactions(tmp_path / "db") == is_small
+
+
+def test_writes_are_refused_while_a_backlog_needs_the_free_space(tmp_path):
+    node = Mock(config=Mock(quota=0, min_free_disk=64 * MIB), clock=lambda: 0)
+    with create(tmp_path) as store:
+        quota = Quota(node, Mock(store=Mock(kv=store), bytes_written=0), Mock(), Mock())
+        leave(store, 80)
+        store._tables[ColumnFamily.STATE].set_options({"disable_auto_compactions": "true"})
+        write(store, 240, random.Random(0))
+        store.flush()
+        quota.update()
+        assert "compactions are about to need" in quota.error.message
+        store.reclaim()
+        quota.update()
+        assert quota.error is None
 
 
 @pytest.mark.long

@@ -1,0 +1,84 @@
+"""Keeps RocksDB's compactions small while its disk has little free space.
+
+A compaction frees its input only after it has written all its output. With the usual sizes that
+takes several times the default of ``--min-free-disk``.
+"""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+import rocksdict
+
+from raftd.storage.kvstore import ColumnFamily
+from raftd.storage.rocksdb_options import CompactionSizes, set_options, usual_sizes
+from raftwire.limits import MIB
+
+LOW_SPACE_BYTES: Final = 1024 * MIB
+"""With less free space compactions are kept small, until twice as much is free."""
+
+_FAMILIES: Final = (ColumnFamily.STATE, ColumnFamily.SESSIONS, ColumnFamily.LOG)
+_SMALL: Final = CompactionSizes(12 * MIB, 4 * MIB, 16 * MIB)
+_SMALL_BYTES_MAX: Final = 32 * MIB
+"""The output of a small compaction, unless writes have outrun it."""
+_USUAL_BYTES_MAX: Final = max(usual_sizes(each).max_compaction_bytes for each in _FAMILIES)
+
+
+def had_small_compactions(db_path: Path) -> bool:
+    """Return whether the last run has ended with them; an opening replaces that record."""
+    numbered = (path for path in db_path.glob("OPTIONS-*") if not path.suffix)
+    newest = max(numbered, key=lambda path: (len(path.name), path.name), default=None)
+    line = b" max_compaction_bytes=%d\n" % _SMALL.max_compaction_bytes
+    try:
+        return newest is not None and line in newest.read_bytes()
+    except OSError:
+        return False  # The database opens without this file.
+
+
+class DiskBudget:
+    """The sizes of the compactions of one open database; ``tables`` is indexed by column family."""
+
+    def __init__(self, tables: Sequence[rocksdict.Rdict], *, is_small: bool) -> None:
+        self._tables = tables
+        self._is_small = dict.fromkeys(_FAMILIES, False)
+        if is_small:
+            self._make_small()
+
+    def adapt(self, free: int, used: int) -> None:
+        """Choose the sizes. One family changes at a time, since that syncs files with the GIL."""
+        if free >= 2 * LOW_SPACE_BYTES:
+            is_small = False
+        elif min(used, _USUAL_BYTES_MAX) + _SMALL_BYTES_MAX <= free < LOW_SPACE_BYTES:
+            is_small = True  # Not with less: the change itself starts compactions of large tables.
+        else:
+            return
+        for family in [each for each in _FAMILIES if self._is_small[each] != is_small][:1]:
+            self._set(family, is_small=is_small)
+
+    def before_rewrite(self, free: int) -> None:
+        """Prepare for a compaction of all tables, which has to include the large ones anyway."""
+        if free < LOW_SPACE_BYTES:
+            self._make_small()
+
+    def backlog(self) -> int:
+        """Return by how many bytes the next compaction exceeds a small one."""
+        due = (_first_levels(self._tables[each]) for each in _FAMILIES if self._is_small[each])
+        return max(0, max(due, default=0) - _SMALL_BYTES_MAX)
+
+    def _make_small(self) -> None:
+        for family in _FAMILIES:
+            if not self._is_small[family]:
+                self._set(family, is_small=True)
+
+    def _set(self, family: ColumnFamily, *, is_small: bool) -> None:
+        self._is_small[family] = is_small
+        sizes = _SMALL if is_small else usual_sizes(family)
+        set_options(self._tables[family], **sizes._asdict())
+
+
+def _first_levels(table: rocksdict.Rdict) -> int:
+    """Return the bytes of level 0 and the base level, which are compacted at once at any size."""
+    levels = 0, table.property_int_value("rocksdb.base-level")
+    # After two lines of headings, each row has a level, its files and its mebibytes.
+    rows = map(str.split, (table.property_value("rocksdb.levelstats") or "").splitlines()[2:])
+    return sum(int(size) * MIB for level, _, size in rows if int(level) in levels)
