@@ -473,6 +473,25 @@ def test_a_state_that_cannot_be_moved_names_the_file_system_of_the_snapshots():
         assert f"on the same file system as {cluster[3].data_dir / 'snapshots'}" in ran.err
 
 
+SNAPSHOTS_ARE_DAMAGED = """
+from raftd.snapshot.files import SnapshotFile
+
+SnapshotFile.is_intact = lambda self: False
+"""
+
+
+@pytest.mark.long
+def test_a_state_that_cannot_be_read_back_is_kept_and_blames_the_disk():
+    with Incident() as cluster:
+        node = cluster[3]
+        node.customize(SNAPSHOTS_ARE_DAMAGED)
+        cluster.start()
+        cluster.outvote(3)
+        assert "dmesg" in repair(node, expect=4)["hint"]
+        assert is_withheld(node)
+        assert not saved(node)
+
+
 SWITCH_WAITS = """
 import asyncio, pathlib
 from raftd.snapshot.repair import Repair

@@ -17,6 +17,7 @@ import raftd
 from raftctl.ports import free_port
 from raftd.offline import opening
 from raftd.offline.__main__ import _report
+from raftd.offline.check import check as check_offline
 from raftd.storage.host_faults import HostFault
 from raftd.storage.kvstore import DataChanged, StoreError
 from raftd.storage.wal import wal_files
@@ -157,3 +158,16 @@ def test_an_offline_command_blames_a_failing_file_system(number):
     code, message, status = _report(OSError(number, os.strerror(number)))
     assert (code, status) == ("DISK_ERROR", 74)
     assert "dmesg" in message
+
+
+def test_a_check_names_the_snapshot_that_cannot_be_read(stopped, monkeypatch):
+    def fail(stream):
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    monkeypatch.setattr("raftd.offline.check.verify_file", fail)
+    arguments = {"data_dir": stopped[1].data_dir, "read_only": True}
+    with pytest.raises(OSError, match="raftsnap") as caught:
+        check_offline(arguments)
+    _, message, status = _report(caught.value)
+    assert status == DISK
+    assert str(opening.snapshot_files(arguments)[0]) in message
