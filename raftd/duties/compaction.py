@@ -147,14 +147,17 @@ class Compaction:
             entries > 0 and size - self._dropped_to >= max(config.compact_trailing_bytes // 4, 1)
         )
 
-    def make_room(self) -> None:
-        """Drop all entries that no member needs now, and reclaim their space immediately."""
+    def make_room(self, keep_from: int = 0) -> None:
+        """Drop nearly all entries, and reclaim their space immediately.
+
+        Those that the receiver of a snapshot needs are kept, and any from ``keep_from`` on.
+        """
         first, left = self._applier.index + 1, _KEPT_BYTES
         while first > self._store.first_index() and left > 0:
             first -= 1
             left -= self._store.entries(first, first + 1)[0].ByteSize()
-        needed = self._first_needed()
-        self.drop_before(min(first, needed) if needed else first, thorough=True)
+        first = min(first, self._first_needed() or first, keep_from or first)
+        self.drop_before(first, thorough=True)
 
     def _first_to_keep(self, applied: int, entries: int, max_bytes: int) -> int:
         """Return the first entry to keep, for at most ``entries`` and about ``max_bytes``."""

@@ -4,12 +4,13 @@ import os
 import random
 import re
 import shutil
+import signal
 from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
 
-from raftd.duties.quota import Quota
+from raftd.duties.quota import LAG_SECONDS, Quota
 from raftd.storage.data_dir import INITIALIZING
 from raftd.storage.kvstore import ColumnFamily
 from raftd.storage.rocksdb import RocksStore
@@ -78,6 +79,21 @@ def test_the_sizes_outlast_restarts_until_there_is_space_again(tmp_path):
         assert had_small_compactions(tmp_path / "db") == is_small
 
 
+def test_an_opening_never_records_the_usual_sizes_in_between(tmp_path, monkeypatch):
+    with create(tmp_path) as store:
+        leave(store, 900)
+    monkeypatch.setattr("raftd.storage.rocksdb_space.set_options", Mock())  # As after a crash.
+    RocksStore.open(tmp_path).close()
+    assert had_small_compactions(tmp_path / "db")
+
+
+def test_a_large_database_gets_small_compactions_if_the_change_fits(tmp_path):
+    with create(tmp_path) as store:
+        store._usage = 5000 * MIB
+        leave(store, 300)
+    assert had_small_compactions(tmp_path / "db")
+
+
 def test_writes_are_refused_while_a_backlog_needs_the_free_space(tmp_path):
     node = Mock(config=Mock(quota=0, min_free_disk=64 * MIB), clock=lambda: 0)
     with create(tmp_path) as store:
@@ -91,6 +107,69 @@ def test_writes_are_refused_while_a_backlog_needs_the_free_space(tmp_path):
         store.reclaim()
         quota.update()
         assert quota.error is None
+
+
+def attempts_beside_a_stalled_member(free_mib, quota=0):
+    """Return the time and the first kept entry of each attempt of an idle node to free space."""
+    node, attempts = Mock(config=Mock(quota=quota, min_free_disk=64 * MIB)), []
+    node.cluster.sync.first_unapplied = lambda since: 50 if since <= 50 else 101
+    disk = Mock(free_bytes=lambda: free_mib * MIB, disk_usage=lambda: MIB, compaction_backlog=int)
+    store = Mock(kv=disk, first_index=lambda: 2)
+    replica = Mock(store=store, applier=Mock(index=100), bytes_written=0)
+    compaction = Mock(make_room=lambda first: attempts.append((node.clock(), first)))
+    subject = Quota(node, replica, compaction, Mock())
+    for now in range(60):
+        node.clock.return_value = now
+        subject.update()
+    return attempts
+
+
+@pytest.mark.parametrize("free_mib", [76, 40])
+def test_a_stalled_member_delays_the_freeing_of_space_only_briefly(free_mib):
+    *earlier, last = attempts_beside_a_stalled_member(free_mib)
+    assert {first for _, first in earlier} == {50}
+    assert last == (LAG_SECONDS, 0)
+
+
+def test_no_entries_are_kept_on_a_full_disk_or_where_a_snapshot_fits():
+    assert attempts_beside_a_stalled_member(20) == [(0, 0)]
+    assert attempts_beside_a_stalled_member(5000, quota=KIB) == [(0, 0)]
+
+
+SPACE_RUNS_LOW = """
+from pathlib import Path
+from raftd.consensus.sync import Sync
+from raftd.duties import quota
+from raftd.storage.rocksdb import RocksStore
+
+def heard(self, peer, applied, *more, heard=Sync.heard):
+    heard(self, peer, applied, *more)
+    if applied > 1:
+        Path({0!r}, f"{{self._raft.id}}-heard-{{peer}}").touch()
+
+Sync.heard, quota.LAG_SECONDS = heard, 600
+RocksStore.free_bytes = lambda self: (76 if Path({0!r}, "low").exists() else 5000) * 2**20
+"""
+
+
+@pytest.mark.parametrize("restarts", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_a_member_that_lags_briefly_needs_no_snapshot(tmp_path, restarts):
+    with Cluster(3) as cluster:
+        for node in cluster.nodes.values():
+            node.customize(SPACE_RUNS_LOW.format(str(tmp_path)))
+        cluster.start()
+        lagging = cluster[cluster.follower()]
+        others = [node for node in cluster.running() if node is not lagging]
+        with others[0].client(timeout=60) as client:
+            wait_for("its reports", lambda: len([*tmp_path.glob(f"*-heard-{lagging.id}")]) == 2)
+            lagging.kill() if restarts else lagging.signal(signal.SIGSTOP)
+            missed = [client.propose(VALUE).index for _ in range(8)]
+        (tmp_path / "low").touch()
+        wait_for("shorter logs", lambda: all(node.status().first_index > 2 for node in others))
+        assert all(node.status().first_index <= missed[0] for node in others)
+        lagging.start() if restarts else lagging.signal(signal.SIGCONT)
+        cluster.catch_up()
+        assert not any((lagging.data_dir / "snapshots").glob("*"))
 
 
 @pytest.mark.long
