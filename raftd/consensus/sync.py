@@ -94,7 +94,6 @@ class Sync:
         self._raft = context.raft
         self._samples: deque[_Sample] = deque()
         self._reports: dict[int, _Report] = {}
-        self._last_applied: dict[int, int] = {}  # Unlike a report, it outlasts the connection.
         self._logs: dict[int, _Log] = {}
         # Each with the member's position at that time. Once it is further, the failure is over.
         self._snapshot_failures: dict[int, tuple[Problem, tuple[int, int]]] = {}
@@ -144,7 +143,6 @@ class Sync:
     def heard(self, peer_id: int, applied: int, stalled_index: int = 0) -> None:
         """Record a member's report of its applied index."""
         previous = self._reports.get(peer_id)
-        self._last_applied[peer_id] = applied
         self._reports[peer_id] = _Report(
             self._context.loop.time(),
             applied,
@@ -254,12 +252,6 @@ class Sync:
         own = self._own_voters()
         _, latest = max(self._ahead(), key=lambda one: one[0], default=(0, own))
         return [] if latest == own else latest
-
-    def first_unapplied(self, since: int) -> int:
-        """Return the lowest index from ``since`` on that another member applies next; 0 if none."""
-        members = self._last_applied.keys() & self._raft.prs.ids()
-        indexes = (self._last_applied[member] + 1 for member in members)
-        return min((index for index in indexes if index >= since), default=0)
 
     def is_furthest(self, member: int) -> bool:
         """Return whether a member has reported as high an applied index as any other."""

@@ -28,6 +28,8 @@ That rewrites all entries that are kept."""
 
 _KEPT_BYTES: Final = 256 * KIB
 """Bytes of entries kept even on a full disk, for slightly lagging followers."""
+_KEPT_ENTRIES_MAX: Final = 8192
+"""The event loop reads each entry that is kept while space is low."""
 
 
 class Compaction:
@@ -147,17 +149,15 @@ class Compaction:
             entries > 0 and size - self._dropped_to >= max(config.compact_trailing_bytes // 4, 1)
         )
 
-    def make_room(self, keep_from: int = 0) -> None:
-        """Drop nearly all entries, and reclaim their space immediately.
-
-        Those that the receiver of a snapshot needs are kept, and any from ``keep_from`` on.
-        """
-        first, left = self._applier.index + 1, _KEPT_BYTES
-        while first > self._store.first_index() and left > 0:
+    def make_room(self, kept_bytes: int = 0) -> None:
+        """Drop all but the last entries and those after a needed snapshot; reclaim their space."""
+        first, left = self._applier.index + 1, max(kept_bytes, _KEPT_BYTES)
+        lowest = max(self._store.first_index(), first - _KEPT_ENTRIES_MAX)
+        while first > lowest and left > 0:
             first -= 1
             left -= self._store.entries(first, first + 1)[0].ByteSize()
-        first = min(first, self._first_needed() or first, keep_from or first)
-        self.drop_before(first, thorough=True)
+        needed = self._first_needed()
+        self.drop_before(min(first, needed) if needed else first, thorough=True)
 
     def _first_to_keep(self, applied: int, entries: int, max_bytes: int) -> int:
         """Return the first entry to keep, for at most ``entries`` and about ``max_bytes``."""

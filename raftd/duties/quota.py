@@ -22,8 +22,8 @@ _ALARM_SECONDS: Final = 2.0
 _RECLAIM_SECONDS: Final = 30.0
 """Interval between attempts to reclaim deleted data while space is not low."""
 
-LAG_SECONDS: Final = 10.0
-"""How long a nearly full disk keeps the entries that another member lacks."""
+_SPARED_BYTES_MAX: Final = 8 * MIB
+"""Each attempt to free space copies the log that it spares."""
 
 
 class Quota:
@@ -50,8 +50,6 @@ class Quota:
         self._measure_at = 0
         self._freed_at = -1
         self._attempted = -_LOW_SPACE_SECONDS
-        # Entries before this index were last kept for lagging members, until this time.
-        self._kept_before, self._kept_until = 0, 0.0
 
     def consider(self) -> None:
         """Measure again if enough has been written. Called after entries are applied."""
@@ -75,26 +73,19 @@ class Quota:
         now = self._node.clock()
         wait = _ALARM_SECONDS if self.error else _LOW_SPACE_SECONDS
         if low and written != self._freed_at and now - self._attempted >= wait:
-            keep_from = self._first_for_members(now)
-            # Kept entries need another attempt, even if nothing can be written until then.
-            self._freed_at, self._attempted = -1 if keep_from else written, now
-            self._compaction.make_room(keep_from)
+            self._freed_at, self._attempted = written, now
+            self._compaction.make_room(self._spared_bytes())
         elif now - self._attempted >= _RECLAIM_SECONDS and self._disk.worth_reclaiming:
             self._attempted = now
             self._compaction.reclaim(thorough=True)
         self._duties.make_room()
 
-    def _first_for_members(self, now: float) -> int:
-        """Return the first entry to keep because a snapshot may not fit instead; 0 if none."""
-        reserve = self._config.min_free_disk
-        if not reserve / 2 <= self.free < reserve / _LOW_SPACE:
+    def _spared_bytes(self) -> int:
+        """Return how much log to keep for lagging members, for which a snapshot may not fit."""
+        if self.error is not None:
             return 0
-        since, end = self._writer.store.first_index(), self._writer.applier.index + 1
-        if now >= self._kept_until:
-            since = max(since, self._kept_before)
-            self._kept_before, self._kept_until = end, now + LAG_SECONDS
-        first = self._node.cluster.sync.first_unapplied(since)
-        return first if first < end else 0
+        spared = min(_SPARED_BYTES_MAX, self.free // 10)
+        return min(spared, self._config.quota // 32) if self._config.quota else spared
 
     def _update_alarm(self, backlog: int) -> None:
         config = self._config
@@ -124,6 +115,7 @@ class Quota:
     def _raise_alarm(self, reason: str, hint: str, details: dict[str, object]) -> None:
         if self.error is None:
             self._node.log.error("disk full", reason=reason)
+            self._freed_at = -1  # The spared log goes too, even if nothing has been written.
         self.error = AdminError(Code.QUOTA, reason, hint=hint, details=details)
         # Refuse immediately, instead of waiting for the next check of `Conditions`.
         self._node.proposals.refusal = self.error

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftd.duties.quota import LAG_SECONDS, Quota
+from raftd.duties.quota import Quota
 from raftd.storage.data_dir import INITIALIZING
 from raftd.storage.kvstore import ColumnFamily
 from raftd.storage.rocksdb import RocksStore
@@ -109,45 +109,23 @@ def test_writes_are_refused_while_a_backlog_needs_the_free_space(tmp_path):
         assert quota.error is None
 
 
-def attempts_beside_a_stalled_member(free_mib, quota=0):
-    """Return the time and the first kept entry of each attempt of an idle node to free space."""
+@pytest.mark.parametrize(("quota", "spared_mib"), [(0, 7), (32 * MIB, 1)])
+def test_some_log_is_spared_until_writes_are_refused(quota, spared_mib):
     node, attempts = Mock(config=Mock(quota=quota, min_free_disk=64 * MIB)), []
-    node.cluster.sync.first_unapplied = lambda since: 50 if since <= 50 else 101
-    disk = Mock(free_bytes=lambda: free_mib * MIB, disk_usage=lambda: MIB, compaction_backlog=int)
-    store = Mock(kv=disk, first_index=lambda: 2)
-    replica = Mock(store=store, applier=Mock(index=100), bytes_written=0)
-    compaction = Mock(make_room=lambda first: attempts.append((node.clock(), first)))
-    subject = Quota(node, replica, compaction, Mock())
+    disk = Mock(disk_usage=lambda: MIB, compaction_backlog=int, worth_reclaiming=False)
+    replica = Mock(store=Mock(kv=disk), bytes_written=0)
+    subject = Quota(node, replica, Mock(make_room=attempts.append), Mock())
     for now in range(60):
         node.clock.return_value = now
+        disk.free_bytes.return_value = (70 if now < 30 else 60) * MIB
         subject.update()
-    return attempts
-
-
-@pytest.mark.parametrize("free_mib", [76, 40])
-def test_a_stalled_member_delays_the_freeing_of_space_only_briefly(free_mib):
-    *earlier, last = attempts_beside_a_stalled_member(free_mib)
-    assert {first for _, first in earlier} == {50}
-    assert last == (LAG_SECONDS, 0)
-
-
-def test_no_entries_are_kept_on_a_full_disk_or_where_a_snapshot_fits():
-    assert attempts_beside_a_stalled_member(20) == [(0, 0)]
-    assert attempts_beside_a_stalled_member(5000, quota=KIB) == [(0, 0)]
+    assert attempts == [spared_mib * MIB, 0]
 
 
 SPACE_RUNS_LOW = """
 from pathlib import Path
-from raftd.consensus.sync import Sync
-from raftd.duties import quota
 from raftd.storage.rocksdb import RocksStore
 
-def heard(self, peer, applied, *more, heard=Sync.heard):
-    heard(self, peer, applied, *more)
-    if applied > 1:
-        Path({0!r}, f"{{self._raft.id}}-heard-{{peer}}").touch()
-
-Sync.heard, quota.LAG_SECONDS = heard, 600
 RocksStore.free_bytes = lambda self: (76 if Path({0!r}, "low").exists() else 5000) * 2**20
 """
 
@@ -161,7 +139,9 @@ def test_a_member_that_lags_briefly_needs_no_snapshot(tmp_path, restarts):
         lagging = cluster[cluster.follower()]
         others = [node for node in cluster.running() if node is not lagging]
         with others[0].client(timeout=60) as client:
-            wait_for("its reports", lambda: len([*tmp_path.glob(f"*-heard-{lagging.id}")]) == 2)
+            for _ in range(32):
+                client.propose(VALUE)
+            cluster.catch_up()
             lagging.kill() if restarts else lagging.signal(signal.SIGSTOP)
             missed = [client.propose(VALUE).index for _ in range(8)]
         (tmp_path / "low").touch()

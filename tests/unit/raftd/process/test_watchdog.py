@@ -122,8 +122,6 @@ def test_a_full_disk_refuses_writes_until_enough_space_is_free() -> None:
     flags = {"node_id": "1", "peers": "1=127.0.0.1:1", "quota": "1000", "min_free_disk": "100"}
     node, writer = MagicMock(config=load(flags, {}), log=log), MagicMock(bytes_written=0)
     node.clock.return_value, writer.store.kv = 0.0, disk
-    writer.store.first_index, writer.applier.index = lambda: 2, 1
-    node.cluster.sync.first_unapplied.return_value = 0
     quota = Quota(node, writer, MagicMock(), MagicMock())
     # Used, free, and the limit that is reached; 950 and 105 are too near to it to end the alarm.
     for used, free, limit in (
