@@ -177,7 +177,7 @@ $(eval $(call long,sizing,tests.bench.sizing,measure the CPU$(comma) memory$(com
 $(eval $(call long,volume,tests.bench.volume,send much data through a cluster and check that memory and disk stay small))
 $(eval $(call long,sim,tests.simulation,search seeds of the simulator for violations: SEEDS=n))
 $(eval $(call long,objects,tests.objects,compare members and plain Python on generated replicated classes: SEEDS=2000 (7 min),$$(SEEDS:%=--seeds %)))
-$(eval $(call long,class-changes,tests.objects.changes,change every kind of declared class in every place: SEEDS=2000 (45 min),$$(SEEDS:%=--seeds %)))
+$(eval $(call long,class-changes,tests.objects.changes,change every kind of declared class in every place: SEEDS=2000 (90 min),$$(SEEDS:%=--seeds %)))
 $(eval $(call long,torture,tests.torture,kill$(comma) pause and partition real daemons and check their guarantees,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,soak,tests.soak,run a mixed load and check that memory$(comma) descriptors and disk level off: MINUTES=60,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,matrix,tests.daemon.membership.matrix,kill each role at each step of a membership change (10 min)))
