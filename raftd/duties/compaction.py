@@ -28,6 +28,8 @@ That rewrites all entries that are kept."""
 
 _KEPT_BYTES: Final = 256 * KIB
 """Bytes of entries kept even on a full disk, for slightly lagging followers."""
+_KEPT_ENTRIES_MAX: Final = 8192
+"""The event loop reads each entry that is kept while space is low."""
 
 
 class Compaction:
@@ -147,10 +149,11 @@ class Compaction:
             entries > 0 and size - self._dropped_to >= max(config.compact_trailing_bytes // 4, 1)
         )
 
-    def make_room(self) -> None:
-        """Drop all entries that no member needs now, and reclaim their space immediately."""
-        first, left = self._applier.index + 1, _KEPT_BYTES
-        while first > self._store.first_index() and left > 0:
+    def make_room(self, kept_bytes: int = 0) -> None:
+        """Drop all but the last entries and those after a needed snapshot; reclaim their space."""
+        first, left = self._applier.index + 1, max(kept_bytes, _KEPT_BYTES)
+        lowest = max(self._store.first_index(), first - _KEPT_ENTRIES_MAX)
+        while first > lowest and left > 0:
             first -= 1
             left -= self._store.entries(first, first + 1)[0].ByteSize()
         needed = self._first_needed()

@@ -22,6 +22,9 @@ _ALARM_SECONDS: Final = 2.0
 _RECLAIM_SECONDS: Final = 30.0
 """Interval between attempts to reclaim deleted data while space is not low."""
 
+_SPARED_BYTES_MAX: Final = 8 * MIB
+"""Each attempt to free space copies the log that it spares."""
+
 
 class Quota:
     """Refuses proposals while the data exceeds ``--quota``, or the disk is nearly full.
@@ -71,11 +74,18 @@ class Quota:
         wait = _ALARM_SECONDS if self.error else _LOW_SPACE_SECONDS
         if low and written != self._freed_at and now - self._attempted >= wait:
             self._freed_at, self._attempted = written, now
-            self._compaction.make_room()
+            self._compaction.make_room(self._spared_bytes())
         elif now - self._attempted >= _RECLAIM_SECONDS and self._disk.worth_reclaiming:
             self._attempted = now
             self._compaction.reclaim(thorough=True)
         self._duties.make_room()
+
+    def _spared_bytes(self) -> int:
+        """Return how much log to keep for lagging members, for which a snapshot may not fit."""
+        if self.error is not None:
+            return 0
+        spared = min(_SPARED_BYTES_MAX, self.free // 10)
+        return min(spared, self._config.quota // 32) if self._config.quota else spared
 
     def _update_alarm(self, backlog: int) -> None:
         config = self._config
@@ -105,6 +115,7 @@ class Quota:
     def _raise_alarm(self, reason: str, hint: str, details: dict[str, object]) -> None:
         if self.error is None:
             self._node.log.error("disk full", reason=reason)
+            self._freed_at = -1  # The spared log goes too, even if nothing has been written.
         self.error = AdminError(Code.QUOTA, reason, hint=hint, details=details)
         # Refuse immediately, instead of waiting for the next check of `Conditions`.
         self._node.proposals.refusal = self.error

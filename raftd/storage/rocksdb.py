@@ -60,7 +60,7 @@ from raftd.storage.kvstore import (
 )
 from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
-from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions
+from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions, sizes_for
 from raftd.storage.sync_mark import SyncMark, read_sync_mark
 from raftwire._folders import sync_dir, sync_parents
 
@@ -170,7 +170,13 @@ class RocksStore:
         is_small = not read_only and had_small_compactions(self._db_path)
         with contextlib.ExitStack() as cleanup:
             self._db = _open_database(
-                self._db_path, options, self._budget, cleanup, read_only=read_only, create=create
+                self._db_path,
+                options,
+                self._budget,
+                cleanup,
+                read_only=read_only,
+                create=create,
+                is_small=is_small,
             )
             try:
                 self._mark = None if read_only else SyncMark(data_dir)
@@ -579,10 +585,13 @@ def _open_database(
     *,
     read_only: bool,
     create: bool = False,
+    is_small: bool = False,
 ) -> rocksdict.Rdict:
     """Open a database; close ``cleanup`` after it, or if this fails."""
     families = {
-        family.name.lower(): options_for(family, create=create, cache=cache)
+        family.name.lower(): options_for(
+            family, create=create, cache=cache, sizes=sizes_for(family, is_small=is_small)
+        )
         for family, cache in budget.caches.items()
     }
 

@@ -142,7 +142,11 @@ def _level_0_files(memtable_bytes: int) -> int:
 
 
 def options_for(
-    family: ColumnFamily | None, *, create: bool = False, cache: rocksdict.Cache | None = None
+    family: ColumnFamily | None,
+    *,
+    create: bool = False,
+    cache: rocksdict.Cache | None = None,
+    sizes: CompactionSizes | None = None,
 ) -> rocksdict.Options:
     """Return the options of a column family; None: of the database."""
     options = rocksdict.Options(raw_mode=True)
@@ -180,7 +184,7 @@ def options_for(
     options.set_level_zero_file_num_compaction_trigger(files)
     options.set_max_write_buffer_number(_MEMTABLES_MAX)
     options.set_write_buffer_size(_MEMTABLE_BYTES if family in _LOOKED_UP else _LOG_MEMTABLE_BYTES)
-    sizes = usual_sizes(family)
+    sizes = sizes or usual_sizes(family)
     options.set_max_bytes_for_level_base(sizes.max_bytes_for_level_base)
     options.set_target_file_size_base(sizes.target_file_size_base)
     options.set_max_compaction_bytes(sizes.max_compaction_bytes)

@@ -21,7 +21,13 @@ _FAMILIES: Final = (ColumnFamily.STATE, ColumnFamily.SESSIONS, ColumnFamily.LOG)
 _SMALL: Final = CompactionSizes(12 * MIB, 4 * MIB, 16 * MIB)
 _SMALL_BYTES_MAX: Final = 32 * MIB
 """The output of a small compaction, unless writes have outrun it."""
-_USUAL_BYTES_MAX: Final = max(usual_sizes(each).max_compaction_bytes for each in _FAMILIES)
+_TABLE_STEP_BYTES: Final = 11 * max(usual_sizes(each).target_file_size_base for each in _FAMILIES)
+"""A table of the usual size, and the ten of the next level that it overlaps."""
+
+
+def sizes_for(family: ColumnFamily, *, is_small: bool) -> CompactionSizes:
+    """Return the sizes of a family's compactions."""
+    return _SMALL if is_small and family in _FAMILIES else usual_sizes(family)
 
 
 def had_small_compactions(db_path: Path) -> bool:
@@ -40,15 +46,13 @@ class DiskBudget:
 
     def __init__(self, tables: Sequence[rocksdict.Rdict], *, is_small: bool) -> None:
         self._tables = tables
-        self._is_small = dict.fromkeys(_FAMILIES, False)
-        if is_small:
-            self._make_small()
+        self._is_small = dict.fromkeys(_FAMILIES, is_small)
 
     def adapt(self, free: int, used: int) -> None:
         """Choose the sizes. One family changes at a time, since that syncs files with the GIL."""
         if free >= 2 * LOW_SPACE_BYTES:
             is_small = False
-        elif min(used, _USUAL_BYTES_MAX) + _SMALL_BYTES_MAX <= free < LOW_SPACE_BYTES:
+        elif free < LOW_SPACE_BYTES and min(used, self._largest_step()) + _SMALL_BYTES_MAX <= free:
             is_small = True  # Not with less: the change itself starts compactions of large tables.
         else:
             return
@@ -56,23 +60,23 @@ class DiskBudget:
             self._set(family, is_small=is_small)
 
     def before_rewrite(self, free: int) -> None:
-        """Prepare for a compaction of all tables, which has to include the large ones anyway."""
-        if free < LOW_SPACE_BYTES:
-            self._make_small()
+        """Prepare for a compaction of all tables, which includes the large ones anyway. Blocks."""
+        for family in _FAMILIES:
+            if free < LOW_SPACE_BYTES and not self._is_small[family]:
+                self._set(family, is_small=True)
 
     def backlog(self) -> int:
         """Return by how many bytes the next compaction exceeds a small one."""
         due = (_first_levels(self._tables[each]) for each in _FAMILIES if self._is_small[each])
         return max(0, max(due, default=0) - _SMALL_BYTES_MAX)
 
-    def _make_small(self) -> None:
-        for family in _FAMILIES:
-            if not self._is_small[family]:
-                self._set(family, is_small=True)
+    def _largest_step(self) -> int:
+        """Estimate the output of the largest compaction that a change of the sizes starts."""
+        return max(_TABLE_STEP_BYTES, *(_first_levels(self._tables[each]) for each in _FAMILIES))
 
     def _set(self, family: ColumnFamily, *, is_small: bool) -> None:
         self._is_small[family] = is_small
-        sizes = _SMALL if is_small else usual_sizes(family)
+        sizes = sizes_for(family, is_small=is_small)
         set_options(self._tables[family], **sizes._asdict())
 
 

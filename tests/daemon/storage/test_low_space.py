@@ -4,6 +4,7 @@ import os
 import random
 import re
 import shutil
+import signal
 from contextlib import closing
 from unittest.mock import Mock
 
@@ -78,6 +79,21 @@ def test_the_sizes_outlast_restarts_until_there_is_space_again(tmp_path):
         assert had_small_compactions(tmp_path / "db") == is_small
 
 
+def test_an_opening_never_records_the_usual_sizes_in_between(tmp_path, monkeypatch):
+    with create(tmp_path) as store:
+        leave(store, 900)
+    monkeypatch.setattr("raftd.storage.rocksdb_space.set_options", Mock())  # As after a crash.
+    RocksStore.open(tmp_path).close()
+    assert had_small_compactions(tmp_path / "db")
+
+
+def test_a_large_database_gets_small_compactions_if_the_change_fits(tmp_path):
+    with create(tmp_path) as store:
+        store._usage = 5000 * MIB
+        leave(store, 300)
+    assert had_small_compactions(tmp_path / "db")
+
+
 def test_writes_are_refused_while_a_backlog_needs_the_free_space(tmp_path):
     node = Mock(config=Mock(quota=0, min_free_disk=64 * MIB), clock=lambda: 0)
     with create(tmp_path) as store:
@@ -91,6 +107,49 @@ def test_writes_are_refused_while_a_backlog_needs_the_free_space(tmp_path):
         store.reclaim()
         quota.update()
         assert quota.error is None
+
+
+@pytest.mark.parametrize(("quota", "spared_mib"), [(0, 7), (32 * MIB, 1)])
+def test_some_log_is_spared_until_writes_are_refused(quota, spared_mib):
+    node, attempts = Mock(config=Mock(quota=quota, min_free_disk=64 * MIB)), []
+    disk = Mock(disk_usage=lambda: MIB, compaction_backlog=int, worth_reclaiming=False)
+    replica = Mock(store=Mock(kv=disk), bytes_written=0)
+    subject = Quota(node, replica, Mock(make_room=attempts.append), Mock())
+    for now in range(60):
+        node.clock.return_value = now
+        disk.free_bytes.return_value = (70 if now < 30 else 60) * MIB
+        subject.update()
+    assert attempts == [spared_mib * MIB, 0]
+
+
+SPACE_RUNS_LOW = """
+from pathlib import Path
+from raftd.storage.rocksdb import RocksStore
+
+RocksStore.free_bytes = lambda self: (76 if Path({0!r}, "low").exists() else 5000) * 2**20
+"""
+
+
+@pytest.mark.parametrize("restarts", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_a_member_that_lags_briefly_needs_no_snapshot(tmp_path, restarts):
+    with Cluster(3) as cluster:
+        for node in cluster.nodes.values():
+            node.customize(SPACE_RUNS_LOW.format(str(tmp_path)))
+        cluster.start()
+        lagging = cluster[cluster.follower()]
+        others = [node for node in cluster.running() if node is not lagging]
+        with others[0].client(timeout=60) as client:
+            for _ in range(32):
+                client.propose(VALUE)
+            cluster.catch_up()
+            lagging.kill() if restarts else lagging.signal(signal.SIGSTOP)
+            missed = [client.propose(VALUE).index for _ in range(8)]
+        (tmp_path / "low").touch()
+        wait_for("shorter logs", lambda: all(node.status().first_index > 2 for node in others))
+        assert all(node.status().first_index <= missed[0] for node in others)
+        lagging.start() if restarts else lagging.signal(signal.SIGCONT)
+        cluster.catch_up()
+        assert not any((lagging.data_dir / "snapshots").glob("*"))
 
 
 @pytest.mark.long

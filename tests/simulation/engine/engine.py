@@ -426,7 +426,7 @@ class EngineNode(DaemonNode, Wiring):
         """The schedule decides about compaction and snapshots, unless the disk is full."""
         return self, ()
 
-    def make_room(self) -> None:
+    def make_room(self, kept_bytes: int = 0) -> None:
         """Compact the log, because the disk is full."""
         self.compact(0)
 
