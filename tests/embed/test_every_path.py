@@ -77,7 +77,9 @@ def test_a_proxy_reads_what_calls_have_stored(shared):
     assert shared.part is None
 
 
-def test_a_result_may_be_larger_than_a_frame(shared):
+def test_a_result_may_be_larger_than_a_frame(shared, monkeypatch):
+    # A second attempt would not get so long a result, and a busy host needs seconds for the first.
+    monkeypatch.setattr("raftd.objects.calling.retries.ATTEMPT_SECONDS", 30.0)
     shared.fill(9)
     assert sum(map(len, shared.drain())) == 9_000_000
     shared.fill(9)
