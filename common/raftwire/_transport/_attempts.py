@@ -405,7 +405,8 @@ def not_greeted(endpoint: str) -> AdminError:
     return AdminError(
         Code.CONNECT,
         f"{endpoint} does not answer: the node is suspended, overloaded or cut off, or {other}",
-        hint="check the address; see `raftctl doctor` on the node's host",
+        hint="check the address, and that this program was not stalled itself; see `raftctl doctor`"
+        " on the node's host",
         details={"socket": endpoint, "errno": "ETIMEDOUT"},
     )
 
