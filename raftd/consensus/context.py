@@ -8,6 +8,7 @@ from typing import Any, Literal, Protocol
 from raft import RawNode
 from raft.eraftpb import ConfState, Message
 from raftd.config.daemon_config import DaemonConfig
+from raftd.consensus.throttle import Throttle
 from raftd.consensus.validate import Reason
 from raftd.telemetry.logger import Log
 from raftwire.peer import PeerFrame
@@ -116,6 +117,7 @@ class NodeContext:
         self.raft = self.raw.raft
         self.id: int = self.raft.id
         self.counters = Counters()
+        self.throttle = Throttle(self.raw, self.loop.time)
         self.refusals: Counter[Reason] = Counter()  # Messages of peers that were refused.
         self.failed = False
         self.failure = ""  # Its text, if an error has stopped the node.

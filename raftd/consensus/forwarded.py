@@ -175,7 +175,7 @@ class ForwardedProposals:
 
     def _append_forwarded(self, peer_id: int, items: list[tuple[bytes, bytes]]) -> None:
         try:
-            self._context.raw.propose_batch(items)
+            self._context.throttle.append(items)
         except ProposalDropped as error:
             if len(items) > 1 and error.reason not in PASSING_DROPS:
                 half = len(items) // 2

@@ -78,6 +78,7 @@ class Proposals(AdmittedRequests):
     def __init__(self, context: NodeContext, cluster: ClusterView) -> None:
         super().__init__("proposals", context, cluster)
         self._frees_space, self._schedule = context.owner.frees_space, context.schedule
+        self._throttle = context.throttle
         # Why this node refuses proposals whenever it leads; None: it takes them. A follower passes
         # its clients' proposals to the leader whatever its own disk is like.
         self.refusal: AdminError | None = None
@@ -387,7 +388,7 @@ class Proposals(AdmittedRequests):
     def _append(self, proposals: list[Proposal]) -> None:
         term = self._raft.term
         try:
-            self._raw.propose_batch([(p.context, p.data) for p in proposals])
+            self._throttle.append([(p.context, p.data) for p in proposals])
         except ProposalDropped as error:
             if len(proposals) > 1 and error.reason not in PASSING_DROPS:
                 # One of them may be too large, or only some of them fit.

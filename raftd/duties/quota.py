@@ -67,6 +67,7 @@ class Quota:
             left = min(left, config.quota - self.used)
         self._measure_at = written + max(left // 8, MIB // 4)
         self._update_alarm(backlog)
+        self._node.throttle.adapt(self.free - backlog, config.min_free_disk)
         low = self.free < config.min_free_disk / _LOW_SPACE or (
             config.quota and self.used > config.quota * _LOW_SPACE
         )
