@@ -15,6 +15,7 @@ from raftd.consensus.context import Counters, NodeContext
 from raftd.consensus.pending import Query
 from raftd.consensus.proposals import Proposals
 from raftd.consensus.reads import Reads
+from raftd.consensus.throttle import Throttle
 from raftd.state_machine.applier import Applied, ApplyOutcome, EntryKind
 from raftwire import AdminError, Code
 from raftwire.errors import Outcome as Fate
@@ -61,6 +62,7 @@ class SimulatedCluster:
             closing=False,
             owner=SimpleNamespace(frees_space=lambda data, machine: False),
         )
+        engine.throttle = Throttle(engine.raw, engine.loop.time)
         no_leader = AdminError(Code.NO_LEADER, "there is no leader")
         view = SimpleNamespace(
             outside=False,

@@ -7,6 +7,7 @@ import pytest
 from raftd.consensus.context import Counters
 from raftd.consensus.pending import CallbackClient
 from raftd.consensus.proposals import Proposals
+from raftd.consensus.throttle import Throttle
 from raftwire.envelope import PROPOSAL, pack_origin
 from raftwire.errors import AdminError, Code, Outcome
 from raftwire.proto.peer_pb2 import Forward
@@ -45,6 +46,7 @@ class Leader:
             closing=False,
             owner=SimpleNamespace(frees_space=lambda data, machine: data == b"delete"),
         )
+        context.throttle = Throttle(context.raw, context.loop.time)
         self.proposals = Proposals(
             context, SimpleNamespace(outside=False, outvoted_at=0, quorum_linked=True)
         )
