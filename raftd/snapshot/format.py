@@ -158,6 +158,10 @@ class StreamWriter:
         self.sha256 = self._hash.digest()
         return False
 
+    def close(self) -> None:
+        """Give up; an unfinished scan would keep RocksDB from deleting replaced tables."""
+        self._records = iter(())
+
     def _write_chunk(self, payload: bytes) -> None:
         self._write(_CHUNK.pack(len(payload), zlib.crc32(payload)) + payload)
         hit("snapshot.write")

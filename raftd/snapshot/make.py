@@ -82,6 +82,7 @@ class SnapshotWriter(PartialFile):
 
     def abort(self) -> None:
         """Delete the unfinished file."""
+        self._content.close()
         self._view.close()
         super().abort()
 

@@ -37,6 +37,7 @@ from raftd.storage.timeline import TimelineState
 from raftwire import kv as wire
 from raftwire.errors import AdminError, Code
 from tests.harness.memory_store import MemoryStore, PowerCut
+from tests.harness.processes import wait_for
 from tests.harness.restoring import NOW_MS, restored
 from tests.unit.raftd.builders import (
     ADDRESSES,
@@ -440,6 +441,20 @@ def test_unfinished_and_damaged_files_are_not_listed(short_dir: Path) -> None:
     assert wrong.exists(), "an operator may want to inspect it"
     with pytest.raises(SnapshotDamaged):
         verify(wrong)
+
+
+def test_an_aborted_writer_keeps_no_replaced_tables(short_dir, monkeypatch):
+    monkeypatch.setattr("raftd.snapshot.format.CHUNK_BYTES", 1)
+    store, by = node(RocksStore.create(short_dir / "a"))
+    store.kv.flush()
+    writer = SnapshotWriter(SnapshotStore(short_dir / "snapshots").directory, store, by)
+    assert writer.step()
+    writer.abort()
+    apply(store, by, commands(200, 220), sync=False)
+    store.kv.reclaim()
+    live = {table["name"].lstrip("/") for table in store.kv._db.live_files()}
+    wait_for("only live tables", lambda: {path.name for path in short_dir.rglob("*.sst")} <= live)
+    store.kv.close()
 
 
 def test_an_aborted_writer_leaves_nothing(short_dir: Path) -> None:
