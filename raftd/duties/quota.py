@@ -101,6 +101,7 @@ class Quota:
                 {"limit": "quota", "value": self.used, "cap": config.quota},
             )
         elif config.min_free_disk and self.free - backlog < min_free:
+            self._node.throttle.note_alarm()
             how = "less than" if self.free < config.min_free_disk else "still too close to"
             due = f"; compactions are about to need {backlog} bytes" if backlog else ""
             self._raise_alarm(

@@ -12,16 +12,18 @@ from raftd.consensus.throttle import Throttle
 from raftwire import AdminError
 from raftwire.envelope import CONTROL, PROPOSAL
 from raftwire.errors import Code
-from raftwire.limits import MIB
+from raftwire.limits import KIB, MIB
 from tests.daemon.storage.test_disks import small_disk
 from tests.daemon.storage.test_low_space import rocksdb_log
 from tests.harness.processes import Cluster, wait_for
 
 
 class Leader:
-    def __init__(self, free_mib=70, reserve_mib=64):
+    def __init__(self, free_mib=70, reserve_mib=64, *, alarm=True):
         self.now, self.raft = 0.0, Mock(lead_transferee=0, uncommitted_size=0)
         self.throttle = Throttle(Mock(raft=self.raft), lambda: self.now)
+        if alarm:
+            self.throttle.note_alarm()
         self.throttle.adapt(free_mib * MIB, reserve_mib * MIB)
 
     def accepted(self, *sizes, kind=PROPOSAL):
@@ -41,8 +43,17 @@ class Leader:
 )
 def test_the_rate_follows_the_free_space(free, reserve, rate):
     leader = Leader(free, reserve)
-    for leader.now in (0, 1, 100):
+    for leader.now in (0, 1, 20):
         assert leader.accepted(MIB) == rate
+
+
+@pytest.mark.parametrize("alarm", [False, True])
+def test_without_a_recent_alarm_only_the_bytes_in_flight_are_limited(alarm):
+    leader = Leader(alarm=alarm)
+    leader.now = 30 * alarm
+    assert leader.accepted(MIB) == 300
+    leader.raft.uncommitted_size = 4 * MIB
+    assert leader.accepted(MIB) == 0
 
 
 def test_one_command_may_exceed_the_rate_but_no_batch():
@@ -52,13 +63,15 @@ def test_one_command_may_exceed_the_rate_but_no_batch():
 
 def test_unapplied_commands_count_until_they_are_applied():
     leader = Leader()
-    leader.now, leader.raft.uncommitted_size = 100, 3 * MIB
+    leader.now, leader.raft.uncommitted_size = 20, 3 * MIB
     assert leader.accepted(MIB) == 1
 
 
 def test_small_commands_and_those_of_the_daemon_pass():
     leader = Leader()
     leader.accepted(MIB)
+    assert leader.accepted(16 * KIB + 1) == 0
+    assert leader.accepted(16 * KIB) == 256
     assert leader.accepted(513) == 0
     assert leader.accepted(512) == leader.accepted(MIB, kind=CONTROL) == 300
 
