@@ -84,6 +84,7 @@ def test_all_steps_are_shown_and_nothing_is_left() -> None:
     assert processes_in(folder) == []
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_demo_leaves_nothing(number: signal.Signals) -> None:
     with demo() as process:

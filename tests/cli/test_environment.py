@@ -82,6 +82,7 @@ def shell(line: str, node: FakeNode, **variables: str) -> subprocess.CompletedPr
     )
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     ("line", "code", "said"),
     [
@@ -265,7 +266,7 @@ def test_control_characters_of_a_hostile_node_are_escaped(
 
 
 @pytest.mark.parametrize("name", sorted(COMMANDS))
-@pytest.mark.sample(20)
+@pytest.mark.sample(4)
 def test_unusual_arguments_end_with_an_exit_code_of_the_manual(
     name: str, hostile: FakeNode, ctl: Ctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

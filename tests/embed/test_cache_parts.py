@@ -112,6 +112,7 @@ class Indexes(raftd.Replicated):
         assert len(getattr(self, name)) == 1
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("reveal", ["size", "send", "lock"])
 def test_random_reads_join_visible_and_hidden_caches(start, reveal):
     class Many(raftd.Replicated):

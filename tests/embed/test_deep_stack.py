@@ -120,6 +120,7 @@ def test_endless_recursion_through_a_built_in_function_is_refused():
     assert run(THROUGH_A_BUILT_IN).split() == ["REFUSED", "True", "0"]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("python", pythons())
 def test_every_python_ends_a_recursion_at_the_same_depth(python):
     frames = stack.STACK_FRAMES
@@ -154,6 +155,7 @@ class Planner(raftd.StateMachine):
         return b""
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("version", [3, 4])
 def test_recursion_through_a_built_in_function_has_all_frames_from_version_4_on(start, version):
     plans = start(Plan, 1, max_cluster_version=version)

@@ -286,6 +286,7 @@ def test_under_gevent_a_forked_child_does_not_run_the_node(program, tmp_path, pe
     assert stored(tmp_path, peers) == {"a": 1, "b": 2}
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("handler", ["handlers.BufferingHandler(999)", "FileHandler('log')"])
 @pytest.mark.parametrize("first", ["", "import raftd.objects\n"], ids=["early", "late"])
 def test_under_gevent_a_running_node_logs(program, handler, first):

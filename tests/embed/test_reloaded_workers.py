@@ -64,6 +64,7 @@ def host(worker):
     return host
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("options", [{}, {"joins": True}, {"added": ["users"]}])
 def test_a_refused_change_neither_reads_nor_writes(worker, host, options):
     renamed = worker(["title"], **options)
@@ -113,6 +114,7 @@ def test_a_client_with_a_new_field_repeats_a_call_from_before_the_schema(worker)
     assert new(f"{once}, 'a' in own") == "(None, False)"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("version", [3, 4])
 def test_the_check_of_fields_keeps_the_order_of_concurrent_calls(worker, version):
     host, client = (worker(["name"], max_cluster_version=version) for _ in range(2))

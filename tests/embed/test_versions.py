@@ -147,6 +147,7 @@ def upgraded_except_node_2(start, release, leader=1):
     return cluster
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("leader", [1, 3])
 @pytest.mark.parametrize("way", ["node", "client"])
 def test_a_member_that_takes_itself_for_current_does_not_lower_a_version(

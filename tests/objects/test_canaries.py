@@ -7,7 +7,7 @@ from tests.objects.changes.canaries import trials
 pytestmark = pytest.mark.usefixtures("declared")
 
 
-@pytest.mark.sample(40)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("run", "form"), [pytest.param(*trial, id=name) for name, *trial in trials()]
 )

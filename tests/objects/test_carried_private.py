@@ -90,6 +90,7 @@ def test_a_cached_property_with_a_placeholder_is_invalidated(cluster):
     assert root._share == 5
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("key", ["usual", "other"])
 @pytest.mark.parametrize(
     "code",

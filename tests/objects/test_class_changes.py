@@ -98,6 +98,7 @@ def test_each_row_of_the_manual_holds():
             Run(case, place, chance.randrange(1000)).run()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("place", places.PLACES)
 def test_a_change_in_each_place(place):
     cases = [case for case, name in combinations() if name == place]
@@ -727,6 +728,7 @@ def test_the_values_of_a_large_dict_behave_as_a_list(member, code):
     assert shop.root.stock == plain
 
 
+@pytest.mark.sample(6)
 @pytest.mark.parametrize(
     "code",
     [

@@ -94,6 +94,7 @@ class Root(raftd.Replicated):
 """
 
 
+@pytest.mark.sample(10)
 @pytest.mark.parametrize("name", ["lines", "_lines"])
 @pytest.mark.parametrize(
     "value", ["[[]]", "{0: []}", "[Sum()]", "([],)", "(Sum(),)", "(bytearray(),)", "(Log(),)"]

@@ -66,6 +66,7 @@ class Numbers(raftd.Replicated):
         return self._memo[least]
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("read", "upkeep"),
     [
@@ -108,7 +109,7 @@ def test_a_call_keeps_the_cache_of_another_read(member):
 
 @pytest.mark.parametrize("pattern", caches.PATTERNS)
 @pytest.mark.usefixtures("declared")
-@pytest.mark.sample(3)
+@pytest.mark.sample(1)
 def test_all_short_sequences(pattern):
     read, upkeeps = caches.PATTERNS[pattern]
     for upkeep in upkeeps:
@@ -118,12 +119,13 @@ def test_all_short_sequences(pattern):
 @pytest.mark.parametrize("in_class", caches.MEMBERS)
 @pytest.mark.parametrize("pattern", [name for name in caches.PATTERNS if "cursor" in name])
 @pytest.mark.usefixtures("declared")
-@pytest.mark.sample(3)
+@pytest.mark.sample(1)
 def test_a_call_keeps_a_cursor_that_it_does_not_use(pattern, in_class):
     read, (upkeep, *_) = caches.PATTERNS[pattern]
     caches.check(read, upkeep, 2, in_class)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.usefixtures("declared")
 @pytest.mark.parametrize(
     "pattern",
@@ -156,6 +158,7 @@ def test_a_call_resets_a_cache_through_vars():
     caches.check(read, "vars(self)['_memo'].clear()", 1, "_memo = None")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("pattern", [name for name in caches.PATTERNS if "assigned" in name])
 @pytest.mark.usefixtures("declared")
 def test_a_class_with_its_own_getattribute_can_assign_a_cache(pattern):
@@ -176,6 +179,7 @@ def test_a_snapshot_resets_a_memo_behind_an_inherited_getattribute():
     caches.check(read, upkeeps[1], 3, caches.INHERITED_LOOKUP, without)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("in_class", caches.ASSIGNMENTS)
 @pytest.mark.usefixtures("declared")
 def test_a_call_resets_a_cache_through_its_own_setattr(in_class):

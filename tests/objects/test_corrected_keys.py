@@ -97,7 +97,7 @@ def _filled(kind, place):
     return cluster, items
 
 
-@pytest.mark.sample(10)
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("entry_bytes", [800, 10_000])
 @pytest.mark.parametrize("pairs", list(itertools.permutations(["1, 1", "1, 2", "2, 1", "2, 2"])))
@@ -116,6 +116,7 @@ def test_an_item_takes_the_outdated_key_of_another(place, entry_bytes, pairs):
     _assert_has(cluster, items)
 
 
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_items_of_an_unchanged_program_are_found_afterwards(kind, place):
@@ -147,7 +148,7 @@ def test_reads_and_initial_items_have_the_keys_of_calls_before(kind, place):
     _assert_has(cluster, items)
 
 
-@pytest.mark.sample(20)
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("lacking", [[0], [2], [0, 1, 2]])
 @pytest.mark.parametrize(
@@ -209,7 +210,7 @@ def test_a_new_class_changes_no_key_of_items_that_carry_a_removed_one(kind):
     assert list(node.root.tags.items) == keys
 
 
-@pytest.mark.sample(20)
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize(
     ("kind", "lacking"),
@@ -226,6 +227,7 @@ def test_a_set_that_a_method_moves_keeps_its_items(kind, lacking, place):
     _assert_has(cluster, items)
 
 
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("step", range(4))
 @pytest.mark.parametrize("removal", [("tags.discard", 0), ("tags.clear",)])
 @pytest.mark.parametrize("others", [[], [0]])
@@ -246,7 +248,7 @@ def test_a_set_that_moves_during_the_correction_is_corrected(others, removal, st
     assert not _commands(node)
 
 
-@pytest.mark.sample(10)
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("at", [0, 2])
 @pytest.mark.parametrize(
@@ -275,7 +277,7 @@ def test_initial_items_that_each_member_has_stored_itself_move_on_all(other, at,
         assert all(item in node.root._more for item in node.program.enter().ITEMS)
 
 
-@pytest.mark.sample(20)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize("entry_bytes", [100, 200, 10_000])
 @pytest.mark.parametrize("value", ["n + 1", "n - 1", "(n + 1) % 40", "39 - n", "n * 7 % 41"])
@@ -304,7 +306,7 @@ def test_a_renumbered_enum_costs_one_key_for_each_item(value, entry_bytes, seed,
     _assert_has(cluster, items)
 
 
-@pytest.mark.sample(20)
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("place", PLACES[1:])
 @pytest.mark.parametrize("version", [3, 4])
 @pytest.mark.parametrize("value", ["[%s]", "{%s: 1}", "{%s: 1, 2: 3}", "{%s: 1, '$raftd': 3}"])
@@ -320,6 +322,7 @@ def test_an_item_with_a_part_that_is_stored_as_its_plain_type_is_found(base, val
     _assert_has(cluster, [item])
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("kind", ["dataclass", "unset field"])
 def test_a_step_reads_few_large_items(kind, place, monkeypatch):

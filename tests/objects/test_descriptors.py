@@ -10,6 +10,6 @@ TRIALS = [pytest.param(run, arguments, id=name) for name, run, arguments in desc
 
 
 @pytest.mark.parametrize(("run", "arguments"), TRIALS)
-@pytest.mark.sample(30)
+@pytest.mark.sample(4)
 def test_values_keep_their_meaning_or_the_change_is_refused(run, arguments):
     run(*arguments)

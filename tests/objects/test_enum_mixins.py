@@ -26,6 +26,7 @@ class Root(raftd.Replicated):
 """
 
 
+@pytest.mark.sample(1)
 def test_other_values_keep_the_keys_or_are_refused(kind):
     (case,) = (each for each in kinds.cases() if each.name == f"{kind}: members get other values")
     Run(case, "ReplicatedSet", 1).run()

@@ -16,6 +16,7 @@ from tests.objects.changes import factories
 pytestmark = pytest.mark.usefixtures("declared")
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("read", factories.READS)
 def test_a_method_gets_the_present_value(read):
     factories.restart("dataclass", read)

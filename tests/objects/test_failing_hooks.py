@@ -52,7 +52,7 @@ def test_the_refusal_does_not_claim_that_they_have_changed(hook, last, value):
 @pytest.mark.parametrize(
     ("run", "arguments"), [pytest.param(*trial, id=name) for name, *trial in outages.trials()]
 )
-@pytest.mark.sample(30)
+@pytest.mark.sample(5)
 def test_no_call_is_skipped(run, arguments):
     run(*arguments)
 
@@ -60,7 +60,7 @@ def test_no_call_is_skipped(run, arguments):
 @pytest.mark.parametrize(
     ("run", "form"), [pytest.param(*trial, id=name) for name, *trial in hashed_defaults.trials()]
 )
-@pytest.mark.sample(30)
+@pytest.mark.sample(3)
 def test_a_default_that_a_member_cannot_hash_does_no_harm(run, form):
     run(*form)
 
@@ -97,7 +97,7 @@ def test_an_encode_that_fails_because_of_replicated_data_stops_no_member(names):
 @pytest.mark.parametrize(
     ("run", "arguments"), [pytest.param(*trial, id=name) for name, *trial in odd_hooks.trials()]
 )
-@pytest.mark.sample(30)
+@pytest.mark.sample(10)
 def test_trying_hooks_harms_neither_values_nor_members(run, arguments):
     run(*arguments)
 

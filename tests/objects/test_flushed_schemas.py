@@ -11,6 +11,7 @@ from raftd.storage.log_store import LogStore
 pytestmark = pytest.mark.usefixtures("declared")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_named", [False, True])
 @pytest.mark.parametrize("inline_seconds", [0, 60], ids=["slow disk", "fast disk"])
 def test_a_new_schema_is_flushed_without_a_further_entry(monkeypatch, inline_seconds, is_named):

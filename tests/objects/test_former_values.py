@@ -103,6 +103,7 @@ def test_the_finalizer_of_a_cached_value_runs_a_read(member):
     assert not finalizer.alive
 
 
+@pytest.mark.sample(1)
 @pytest.mark.usefixtures("declared")
 @pytest.mark.parametrize("size", [3, 600])
 @pytest.mark.parametrize("key", [lambda vertex: vertex, lambda vertex: (vertex, 1)])

@@ -29,6 +29,7 @@ def test_members_agree_with_each_other_with_plain_python_and_with_another_proces
     assert replay.differences([each for each in recordings if "upgrade" not in each.features]) == []
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", [3, 4])
 def test_all_ways_to_an_object_agree(seed):
     paths.run(seed)

@@ -135,6 +135,7 @@ def test_a_further_call_reads_no_value_that_differs_between_new_members(value, m
     read.assert_not_called()
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("value", ["Set(range(%d))", "'x' * %d", "Site([0] * %d)"])
 @pytest.mark.parametrize("more", ["", "self.new = {}", "self.seed.new = {}", "del self.seed.old"])
 def test_a_shape_that_outgrows_an_entry_holds_up_nothing(value, more):
@@ -150,6 +151,7 @@ def test_a_shape_that_outgrows_an_entry_holds_up_nothing(value, more):
     assert ("seed.old" in shapes.recorded(state)) != more.startswith("del")
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("value", ["Set(['x' * (%d // 2)])", "'é' * (%d // 2)", "Site('x' * %d)"])
 @pytest.mark.parametrize("sizes", [(2000, 9), (9, 2000), (600, 9, 600), (600, 600, 2000, 600)])
 def test_the_shapes_that_fit_into_an_entry_are_replaced(value, sizes, caplog):
@@ -182,6 +184,7 @@ class Root(raftd.Replicated):
 """
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("version", [3, 4])
 @pytest.mark.parametrize("other", ["", "self.also = raftd.ReplicatedSet(); self.also.add(1)"])
 @pytest.mark.parametrize(

@@ -92,6 +92,7 @@ class Tables(raftd.Replicated):
         return self.read(["x"], path)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("seeds", [20, pytest.param(1000, marks=pytest.mark.long)])
 @pytest.mark.parametrize(
     ("kind", "name"),

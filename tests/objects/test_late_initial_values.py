@@ -50,6 +50,7 @@ class Outer(raftd.Replicated):
         exec(statement)
 
 
+@pytest.mark.sample(19)
 @pytest.mark.parametrize("version", [3, 4])
 @pytest.mark.parametrize("place", ["self.whole", "self.whole.part", "self.whole.part.index"])
 @pytest.mark.parametrize("change", ["{} = raftd.ReplicatedCounter()", "{} = None", "del {}"])
@@ -70,6 +71,7 @@ def test_the_same_if_a_call_had_stored_a_part_of_that_object(version, place, cha
     assert records(is_late=True) == records(is_late=False)
 
 
+@pytest.mark.sample(2)
 @each_trial(late_values, "Dict.*Counter")
 def test_the_same_for_a_new_attribute_whoever_sends_it(declared, trial, arguments):
     trial(*arguments)

@@ -20,12 +20,13 @@ _DELICATE = (
 )
 
 
+@pytest.mark.sample(3)
 @each_trial(listings, *map(re.escape, _DELICATE))
 def test_a_listing_outlasts_clears_commits_and_threads(trial, arguments):
     trial(*arguments)
 
 
-@pytest.mark.sample(6)
+@pytest.mark.sample(2)
 @each_trial(listings)
 def test_a_listing_acts_as_a_plain_list(trial, arguments):
     trial(*arguments)

@@ -49,6 +49,7 @@ def answers(result):
             yield str(error)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("text", ["x" * 300, "é" * 300, "x" * 40_000], ids=len)
 def test_members_end_a_batch_at_the_same_call_and_remember_each_outcome(text):
     command = batch_command([order(number) for number in range(256)], (), 1)

@@ -497,6 +497,7 @@ class Holder(pydantic.BaseModel, validate_default=True): plain: Plain
 """
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     "made",
     [

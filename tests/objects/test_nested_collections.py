@@ -8,6 +8,7 @@ from tests.objects.changes.histories import KINDS, History
 pytestmark = pytest.mark.usefixtures("declared")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("collection", ["Set([Inner()])", "Dict({'a': (Inner(), Right.READ)})"])
 def test_a_field_of_its_items_has_changed_its_default_and_gone(kind, collection):

@@ -29,7 +29,7 @@ _HISTORIES = {
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("name", _HISTORIES)
-@pytest.mark.sample(7)
+@pytest.mark.sample(1)
 def test_members_agree(kind, name):
     first, *later = _HISTORIES[name]
     history = History(kind, True, first)

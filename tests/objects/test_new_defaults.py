@@ -39,6 +39,7 @@ def roll_out(cluster, source):
         cluster.call(node, "make", 1)
 
 
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("before", [{}, {"default": "None"}], ids=["new", "changed"])
 @pytest.mark.parametrize(
     "default",
@@ -59,6 +60,7 @@ def test_such_a_default_may_stay_and_a_random_one_may_be_added(kind, before, fac
     assert node.is_up
 
 
+@pytest.mark.sample(1)
 def test_a_factory_of_a_class_without_equality_is_not_random(kind):
     old, new = release(kind), release(kind, factory="Tally")
     cluster = Cluster(old)

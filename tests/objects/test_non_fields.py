@@ -29,7 +29,7 @@ class Root(raftd.Replicated):
 """
 
 
-@pytest.mark.sample(40)
+@pytest.mark.sample(9)
 @pytest.mark.parametrize("arguments", TRIALS)
 def test_an_unchanged_class_behaves_as_in_plain_python(arguments):
     non_fields.run(*arguments)

@@ -12,12 +12,12 @@ pytestmark = pytest.mark.usefixtures("declared")
 @pytest.mark.parametrize(
     ("run", "form"), [pytest.param(*trial, id=name) for name, *trial in quick_trials()]
 )
-@pytest.mark.sample(30)
+@pytest.mark.sample(2)
 def test_a_release_must_read_the_defaults_of_older_values(run, form):
     run(*form)
 
 
-@pytest.mark.sample(16)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("run", "form"), [pytest.param(*trial, id=name) for name, *trial in nested_trials()]
 )

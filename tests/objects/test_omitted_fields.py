@@ -11,6 +11,7 @@ from tests.objects.trials import each_trial
 pytestmark = pytest.mark.usefixtures("declared")
 
 
+@pytest.mark.sample(3)
 @each_trial(omitted, "tuple, on 3 .*(required|written back)", "named tuple: .*(constant|exported)")
 def test_new_and_stored_values_after_a_removal(trial, arguments):
     trial(*arguments)

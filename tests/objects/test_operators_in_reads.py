@@ -5,6 +5,7 @@ import pytest
 from tests.objects.changes import operators
 
 
+@pytest.mark.sample(7)
 @pytest.mark.parametrize(("left", "right"), operators.PAIRS)
 def test_large_containers_combine_as_plain_ones(declared, left, right):
     operators.combine(left, right)

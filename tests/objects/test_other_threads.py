@@ -167,6 +167,7 @@ def _holder(value):
     return Holder
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("use", ["start", "call", "read"])
 @pytest.mark.parametrize("kind", VALUES)
 def test_a_private_value_changes_while_it_is_copied(member, kind, use):

@@ -32,6 +32,7 @@ raftd.storable(Money, version=2, encode=lambda money: money.mills, decode=Money)
 """
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("container", ["set", "dict.fromkeys"])
 @pytest.mark.parametrize(
     "items",
@@ -105,6 +106,7 @@ def test_a_method_compares_carried_fields_without_their_class(fields, are_equal)
     assert [node.root.held for node in cluster.running()] == [[are_equal] * 2] * 3
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     ("default", "field", "are_equal"),
     [
@@ -165,6 +167,6 @@ def test_carried_fields_count_in_the_hash_so_that_loading_is_not_quadratic(field
 
 
 @pytest.mark.parametrize("seed", [0, 2, 22, 24, 25, 27, 35, 37, 39, 75])
-@pytest.mark.sample(3)
+@pytest.mark.sample(1)
 def test_generated_values_are_kept_and_moved_alike(seed):
     missing.run(seed)

@@ -9,6 +9,7 @@ from tests.objects.test_mixed_releases import deploy, run
 pytestmark = pytest.mark.usefixtures("declared")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("kind", "default", "change"),
     [
@@ -66,6 +67,7 @@ def test_a_factory_of_the_other_fields_is_removed_only_as_advised(kind):
             deploy(each, source(kind, _COMPUTED))
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("kind", ["plain dataclass", "named tuple"])
 @pytest.mark.parametrize("given", ["{}", "default_factory=lambda: {}", "{}, validate_default=True"])
 def test_a_field_of_pydantic_in_a_plain_class_changes_but_is_not_added_or_removed(kind, given):

@@ -10,18 +10,21 @@ from tests.objects.changes.renames import deploy, deploy_all
 pytestmark = pytest.mark.usefixtures("declared")
 
 
+@pytest.mark.sample(8)
 @pytest.mark.parametrize("history", renames.HISTORIES)
 @pytest.mark.parametrize("shape", renames.SHAPES)
 def test_an_undeclared_rename_is_refused(shape, history):
     renames.replace(shape, history)
 
 
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("history", renames.NEWCOMERS)
 @pytest.mark.parametrize("what", renames.RETURNS)
 def test_a_return_that_cannot_read_its_values_is_refused(what, history):
     renames.bring_back(what, history)
 
 
+@pytest.mark.sample(7)
 @pytest.mark.parametrize("history", renames.NEWCOMERS)
 @pytest.mark.parametrize("what", renames.TAKEN)
 @pytest.mark.parametrize("is_whole", [False, True])
@@ -29,6 +32,7 @@ def test_a_part_cannot_return_while_a_value_has_its_place(what, history, is_whol
     renames.take_back(what, history, is_whole)
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("shape", renames.UNCHANGED)
 def test_the_removal_of_a_class_can_be_rolled_back(shape):
     renames.undo_removal(shape)

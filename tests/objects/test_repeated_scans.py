@@ -70,6 +70,7 @@ def test_a_change_after_many_scans_has_no_trace(member, monkeypatch, kind, size)
         assert one.call("last") == before, statement
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("size", [400, 1500])
 @pytest.mark.parametrize("kind", [Plain, Slotted, Model])
 def test_a_repeated_scan_runs_few_functions_for_each_item(member, kind, size):

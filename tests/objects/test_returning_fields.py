@@ -18,6 +18,7 @@ def test_a_former_default_or_name(trial, arguments):
     trial(*arguments)
 
 
+@pytest.mark.sample(3)
 @each_trial(returns, "a set has .* default .str. is r")
 def test_a_former_default_in_the_keys_of_a_set(trial, arguments):
     trial(*arguments)

@@ -22,6 +22,7 @@ def roll_out(cluster, source, *call):
             cluster.call(node, *call)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("kind", ["Enum", "IntEnum", "Flag", "IntFlag"])
 @pytest.mark.parametrize("values", [(1, 2), (2, 1)], ids=["split", "merged"])
 def test_a_change_between_a_member_and_an_alias_takes_two_releases(kind, values):

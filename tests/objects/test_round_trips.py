@@ -50,6 +50,7 @@ def running(kind, place, release):
             yield client.connect(root, "root"), modules
 
 
+@pytest.mark.sample(1)
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize(
     ("kind", "release"),

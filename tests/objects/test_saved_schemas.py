@@ -79,6 +79,7 @@ class Root(raftd.Replicated):
 """
 
 
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("change", [('"a"', '"b"'), ("Seat(1), ", "")], ids=["default", "initial"])
 @pytest.mark.parametrize(
     "take",

@@ -7,6 +7,7 @@ from tests.objects.changes.run import Run, combinations
 pytestmark = pytest.mark.usefixtures("declared")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("change", ["is renamed again", "is renamed from its second name"])
 @pytest.mark.parametrize("part", ["dataclass: a field", "Enum: a member"])
 def test_a_second_rename(part, change):

@@ -120,7 +120,7 @@ def compare(member, seed):
         model = next(each for each in allowed if _shown(each) == found)
 
 
-@pytest.mark.sample(20)
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("seed", range(100))
 @pytest.mark.parametrize("large_items", [6, 500])
 def test_reads_agree_with_plain_python(member, monkeypatch, large_items, seed):

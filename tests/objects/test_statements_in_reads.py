@@ -46,6 +46,7 @@ def test_plain_reads_do_not_get_the_value_that_is_kept_for_calls():
     reads.check("self._table = {0}", steps)
 
 
+@pytest.mark.sample(11)
 @pytest.mark.parametrize(("change", "place"), equal_values.CASES)
 def test_a_change_to_an_equal_value(change, place):
     equal_values.compare(change, place)

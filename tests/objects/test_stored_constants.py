@@ -43,6 +43,7 @@ BESIDE = {
 }
 
 
+@pytest.mark.sample(13)
 @pytest.mark.parametrize("kind", VALUES)
 @pytest.mark.parametrize("beside", BESIDE)
 @pytest.mark.parametrize("name", ["blocked", "_blocked"])

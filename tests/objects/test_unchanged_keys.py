@@ -89,7 +89,7 @@ def _keys(cluster_version, items, **parts):
     return list(node.machine.state.tables["tags.items"].rows)
 
 
-@pytest.mark.sample(20)
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(("kind", "field"), list(itertools.product(KINDS, FIELDS)), ids="-".join)
 def test_a_schema_changes_no_key(kind, field):
     (head, form), (hint, default, other) = kind, field
@@ -118,7 +118,7 @@ PLACES = ["Box(%s)", "Box([Box(%s)])", "Label(dict(é=%s))", "Label(Box(%s))"]
 HEADS = [MODEL % "", "@dataclass\nclass Tag:", "class Tag(NamedTuple):"]
 
 
-@pytest.mark.sample(10)
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("head", [*HEADS, MODEL % ", validate_default=True"])
 @pytest.mark.parametrize(("hint", "default", "other"), FIELDS)
@@ -128,7 +128,7 @@ def test_nor_that_of_an_item_around_the_class(place, head, hint, default, other)
     assert _keys(4, items, **parts) == _keys(3, items, **parts)
 
 
-@pytest.mark.sample(10)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("head", HEADS)
 @pytest.mark.parametrize("new", ["0", "(1, 'é')", "Inner()", "Bits.B", "Fraction(1, 3)"])

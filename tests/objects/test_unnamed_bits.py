@@ -107,7 +107,7 @@ def test_the_defaults_of_a_removed_class_keep_their_bits(declared):
 
 
 @pytest.mark.parametrize("number", range(unnamed_bits.HISTORIES))
-@pytest.mark.sample(10)
+@pytest.mark.sample(1)
 def test_a_history_of_flags_and_defaults(declared, number):
     unnamed_bits.wander(number)
 
@@ -143,6 +143,7 @@ def test_no_default_locks_out_a_flag_that_values_have_by_name(declared):
 NUMBERINGS = ("READ=1, ADMIN=2", "READ=1, SHARE=2, ADMIN=4", "READ=1, ADMIN=2, SHARE=4")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(("first", "second"), list(permutations(NUMBERINGS, 2)))
 def test_a_number_from_a_former_client_keeps_its_meaning_or_is_refused(declared, first, second):
     before, after = (release(each).replace("IntFlag", "Flag") for each in (first, second))

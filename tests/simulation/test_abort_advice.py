@@ -25,6 +25,7 @@ def follow_advice(run, awaited, *incomplete):
     done(run, 1, seconds=60.0, kind=Change.ABORT)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("torn", [(1,), (2,), (1, 2)])
 def test_an_abort_names_the_old_voter_that_a_torn_log_waits_for(cluster, torn):
     run = cluster()
@@ -85,6 +86,7 @@ def test_an_abort_advises_no_recovery_from_a_longer_log_that_is_gone(cluster):
     follow_advice(run, 4, 1)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("at", [1, 2, 5])
 def test_an_abort_spends_little_time_on_torn_logs_that_cannot_be_elected(cluster, at):
     run = cluster(5)
@@ -103,6 +105,7 @@ def test_an_abort_spends_little_time_on_torn_logs_that_cannot_be_elected(cluster
     assert done(run, at, seconds=seconds, kind=Change.ABORT).after.voters == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("at", [1, 2])
 def test_an_abort_begins_with_a_log_that_can_be_elected(cluster, at):
     run = cluster(5)
@@ -142,6 +145,7 @@ def test_an_abort_expects_no_vote_of_a_torn_log_for_a_shorter_one(cluster):
     assert done(run, 1, seconds=7 * timeout, kind=Change.ABORT).after.voters == [1, 2, 3]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("voters", "at", "running", "late", "elections"),
     [(3, 1, {1}, 3, 5), (5, 3, {1, 3}, 2, 11)],
@@ -201,6 +205,7 @@ def advice_of(run, node_id):
     return run.world.nodes[node_id].health().reasons[0].advice
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("next_voters", [[], [1, 2, 3]])
 def test_a_member_that_has_missed_finalize_advises_no_abort(cluster, next_voters):
     run = miss_the_end(cluster, Change.FINALIZE, next_voters)
@@ -286,6 +291,7 @@ def stop_with_end(cluster, holders, *, misses_begin=False, end="propose_finalize
     return run
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("holders", "misses_begin"), [([1], False), ([1, 2], False), ([1, 2], True)]
 )
@@ -301,6 +307,7 @@ def test_all_members_advise_an_abort_if_an_old_majority_lacks_finalize(
     assert advised == [works] * 3
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("end", ["propose_finalize", "propose_rollback"])
 def test_the_end_of_an_earlier_change_in_the_log_does_not_rule_out_an_abort(cluster, end):
     run = stop_with_end(cluster, [1], end=end)

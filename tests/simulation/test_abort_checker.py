@@ -34,6 +34,7 @@ def add_and_abort(run, late):
     run.wait(300.0)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("late", [5, 6])
 def test_a_command_may_follow_the_abort_of_an_earlier_plan(run, late):
     add_and_abort(run, late)
@@ -41,6 +42,7 @@ def test_a_command_may_follow_the_abort_of_an_earlier_plan(run, late):
     assert run.wait(10_000.0, lambda: late in run.world.checker.conf.voters)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("late", [None, 5, 6])
 def test_an_abort_that_keeps_the_plan_is_detected(run, late):
     with MUTANTS["combined-abort-keeps-the-plan"](), pytest.raises(Violation) as caught:

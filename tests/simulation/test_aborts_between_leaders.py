@@ -38,6 +38,7 @@ def _repeat_without_a_majority(run, at):
     return answer
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("at", [1, 3])
 @pytest.mark.parametrize("delay_ms", [3.0, 20.0], ids=["during an attempt", "between attempts"])
 def test_an_abort_ends_a_request_that_its_node_would_repeat(cluster, at, delay_ms):
@@ -194,6 +195,7 @@ def test_an_abort_ends_a_repeated_begin_that_corrects_an_address(cluster, forced
     assert log.last_index() == last
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("condition", [None, "expect_config", "repeats_after"])
 def test_a_campaign_that_outlasts_its_change_is_checked_again(cluster, condition):
     run = cluster()

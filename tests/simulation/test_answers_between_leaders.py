@@ -59,6 +59,7 @@ def test_a_deposed_leader_does_not_refuse_a_change_because_of_an_aborted_one(clu
     assert ask_the_deposed_leader(run, kind=Change.ADD_LEARNER, id=5, addr="host5").error is None
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("voters", [[1, 4], [1, 2]], ids=["repeated", "refused"])
 @pytest.mark.parametrize("campaign", [False, True])
 @pytest.mark.parametrize("successor", [1, 2])

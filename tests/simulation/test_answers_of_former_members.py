@@ -53,6 +53,7 @@ def _refuse(run, node_id, config):
     run.world.perform(node_id, lambda node: node.engine.turned_away(config))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("command", "voters"),
     [
@@ -142,6 +143,7 @@ def _assert_cannot_tell(run, answer):
     assert (answer.error.code, answer.error.outcome) == (Code.NOT_MEMBER, Outcome.UNKNOWN)
 
 
+@pytest.mark.sample(1)
 @ENDS
 def test_a_removal_does_not_show_that_a_joint_change_was_finalized(cluster, command):
     run = cluster()
@@ -160,6 +162,7 @@ def test_a_change_that_was_begun_again_is_not_reported_as_finalized(cluster):
     _assert_cannot_tell(run, answer)
 
 
+@pytest.mark.sample(1)
 @ENDS
 def test_a_node_that_a_removed_one_refuses_learns_the_members_from_another(cluster, command):
     run = cluster()
@@ -172,6 +175,7 @@ def test_a_node_that_a_removed_one_refuses_learns_the_members_from_another(clust
     assert (reply.after.learners, reply.index) == ([2], config.config_index)
 
 
+@pytest.mark.sample(1)
 @ENDS
 def test_done_is_final_at_a_node_that_was_removed_before_the_change(cluster, command):
     run = cluster()

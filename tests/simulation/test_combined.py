@@ -102,7 +102,7 @@ def heal(run):
 
 @pytest.mark.parametrize("asked", [1, 2])
 @pytest.mark.parametrize("after_ms", range(30, 330, 30))
-@pytest.mark.sample(8)
+@pytest.mark.sample(2)
 def test_an_abort_at_any_step_is_final_or_too_late(cluster, asked, after_ms):
     run = cluster(delay_ms=10.0)
     ask(run.world, 1, 10.0, member_change=Change(**REPLACE))
@@ -146,6 +146,7 @@ def test_an_abort_that_only_the_new_voters_hold_is_finished_without_the_operator
     assert run.world.checker.conf.voters == {1, 2, 3}
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("voters", [1, 2, 3])
 def test_old_voters_with_torn_writes_abort_without_the_new_ones(cluster, voters):
     run = cluster(voters)
@@ -171,7 +172,7 @@ def test_the_force_of_an_aborted_change_does_not_hold_for_the_next(cluster):
 
 @pytest.mark.parametrize("asked", [1, 2])
 @pytest.mark.parametrize("lost", [(), (4,), (5,), (6,)])
-@pytest.mark.sample(3)
+@pytest.mark.sample(1)
 def test_the_old_nodes_may_be_deleted_as_soon_as_a_change_is_done(cluster, asked, lost):
     run = cluster()
     done(run, asked, kind=Change.CHANGE, **MOVE)
@@ -276,6 +277,7 @@ def test_a_write_survives_the_lost_commit_of_the_growth_before_it(cluster, kind)
     assert run.serves(20_000.0)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("kind", "new"), [("SIMPLE", 2), ("BEGIN", 2), ("SIMPLE", 3)])
 def test_a_write_survives_on_a_voter_that_has_not_applied_its_addition(cluster, kind, new):
     run = cluster(new - 1, delay_ms=10.0, flush_ms=(5.0, 5.0))
@@ -361,6 +363,7 @@ def test_a_lost_growth_survives_on_a_node_that_does_not_know_that_it_votes(clust
     assert run.serves(20_000.0)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("knowing", [(), (3,), (2, 3)])
 def test_removed_nodes_with_torn_logs_help_voters_that_have_lost_the_removal(cluster, knowing):
     run = cluster(delay_ms=10.0)

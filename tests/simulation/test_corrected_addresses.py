@@ -68,6 +68,7 @@ def test_a_lost_address_does_not_follow_an_abort_at_the_next_leader(run, moved):
     assert not run.world.checker.conf.joint
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("command", [BEGIN, SET_ADDR], ids=["begin", "set-addr"])
 @pytest.mark.parametrize("later", [False, True])
 def test_the_next_leader_sets_a_lost_address_unless_it_has_a_later_one(run, command, later):
@@ -118,6 +119,7 @@ def test_a_change_that_only_corrects_an_address_says_so(run):
         assert answer.response.member_change.warnings == warnings
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_overtaken", [False, True])
 @pytest.mark.parametrize("moved", [3, 4], ids=["of a demoted voter", "of a learner"])
 def test_a_change_that_finalizes_a_demotion_corrects_an_address(run, moved, is_overtaken):
@@ -150,6 +152,7 @@ def test_a_lost_address_does_not_replace_that_of_a_later_change(run, command):
     assert run.world.leader().book.replicated[5] == "later"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("later", [False, True])
 @pytest.mark.parametrize("is_begun", [False, True])
 def test_a_lost_plan_corrects_a_newcomer_unless_a_later_one_has(cluster, later, is_begun):

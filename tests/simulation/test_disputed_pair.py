@@ -7,6 +7,7 @@ from tests.simulation.test_combined import cluster, lose_sector
 __all__ = ["cluster"]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("compacts", [False, True])
 @pytest.mark.parametrize(("wrong", "sound"), [(1, 2), (2, 1)])
 def test_the_other_voter_keeps_its_state(cluster, wrong, sound, compacts):

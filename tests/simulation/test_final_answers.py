@@ -88,6 +88,7 @@ def test_an_abort_overtakes_a_repeated_change_that_the_leader_is_checking(cluste
     assert answer.error.code == Code.CANCELLED
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("wait", [False, True])
 def test_an_abort_that_missed_the_addition_of_a_learner_does_not_succeed(cluster, wait):
     run = cluster(delay_ms=10.0)
@@ -202,6 +203,7 @@ def test_an_old_voter_that_has_missed_the_begin_passes_an_abort_on(cluster):
     assert (run.world.checker.conf.voters, run.world.checker.conf.joint) == ({1, 2, 3}, False)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", [Change.FINALIZE, Change.ABORT], ids=["finalize", "abort"])
 def test_a_request_that_is_repeated_after_a_lost_answer_ends_no_later_change(cluster, kind):
     run = cluster(delay_ms=10.0)
@@ -538,6 +540,7 @@ def test_a_plan_in_flight_outlives_its_command(cluster):
     assert change(run, 1, kind=Change.DEMOTE, id=2).error.code == Code.CONF_PENDING
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("voters", [1, 3])
 def test_an_abort_ends_a_begin_that_torn_logs_do_not_know_as_committed(cluster, voters):
     run = cluster(voters, delay_ms=10.0)

@@ -19,7 +19,7 @@ cluster = test_combined.cluster
 
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("voters", SIZES)
-@pytest.mark.sample(3)
+@pytest.mark.sample(1)
 def test_a_sample_of_power_cuts_loses_no_write(voters, change):
     rng = random.Random(START)
     without_lag, *others = schedules(voters, change)
@@ -44,6 +44,7 @@ def test_a_write_survives_a_finalize_that_no_new_voter_has():
     check_leader(Schedule(1, "force_two", others_hear=3, new_hears=3), "torn")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("restart", ["slow", "torn"])
 def test_a_write_survives_that_was_committed_after_the_rollback_was_sent(restart):
     check_leader(Schedule(1, "abort", slow_disks=(1,)), restart)

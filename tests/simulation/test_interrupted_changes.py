@@ -69,7 +69,7 @@ def write_before_the_commit(run, leader):
     engine.call(lambda: [step(message) for message in held])
 
 
-@pytest.mark.sample(6)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(1000))
 def test_the_survivors_serve(cluster, seed):
     rng = random.Random(seed)

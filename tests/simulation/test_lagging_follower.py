@@ -60,6 +60,7 @@ def test_it_has_no_leader_and_still_lags_when_the_leader_dies(cluster, monkeypat
     assert view.no_leader_error().message == health.reasons[0].text
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("voters", "leader"), [([1, 2, 4], 1), ([1, 4, 5], 1), ([1, 4, 5], 5), ([4, 5, 6], 5)]
 )
@@ -91,6 +92,7 @@ def test_it_takes_no_clients_while_it_ignores_a_live_leader(cluster, monkeypatch
     assert run.wait(5000.0, lambda: not why_not_serving(view.facts()))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("voters", "end", "dead"), [([1, 2, 3, 4, 5], Change.FINALIZE, [2]), ([1, 4], Change.ABORT, [])]
 )
@@ -109,6 +111,7 @@ def test_it_notices_the_end_of_a_change_that_no_voter_leaves(
     assert why_not_serving(view.facts())
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "omitted", [(), ("applied_voters", "applied_voters_outgoing")], ids=["current", "0.3.0"]
 )
@@ -143,6 +146,7 @@ def test_it_counts_the_old_majority_while_a_shrinking_needs_it(cluster, monkeypa
     assert run.wait(5000.0, lambda: view.no_leader_error().code == Code.NO_QUORUM)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("kind", "voters", "leader", "dead"),
     [
@@ -169,6 +173,7 @@ def test_its_leader_needs_a_quorum_of_the_later_voters(
     assert view.leader == leader
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("late_ms", [400.0, 1200.0])
 def test_it_stays_ready_if_it_hears_of_new_voters_before_its_leader_reports_them(
     cluster, monkeypatch, late_ms

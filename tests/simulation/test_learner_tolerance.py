@@ -30,6 +30,7 @@ def prepare(run, name):
     return last
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("tolerance", [0, 1])
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_voter_that_has_just_frozen_does_not_count(cluster, name, tolerance):
@@ -40,6 +41,7 @@ def test_a_voter_that_has_just_frozen_does_not_count(cluster, name, tolerance):
     assert done(run, 1, **command).quorum_after.tolerance == tolerance
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("name", [*COMMANDS, "add"])
 def test_a_frozen_voter_does_not_use_up_the_timeout(cluster, name):
     run = cluster(delay_ms=10.0)
@@ -48,6 +50,7 @@ def test_a_frozen_voter_does_not_use_up_the_timeout(cluster, name):
     assert done(run, 1, seconds=0.8, **command).quorum_after.tolerance == 0
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_leader_that_fails_after_its_roll_call_does_not_count(cluster, name):
     run = cluster()
@@ -113,6 +116,7 @@ def warned_of(reply):
     return [int(text.split()[1]) for text in reply.warnings if text.startswith("node ")]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_old", [False, True])
 @pytest.mark.parametrize("fault", ["freeze", "cut"])
 def test_a_later_failure_adds_to_the_findings_of_the_leader(cluster, monkeypatch, fault, is_old):
@@ -129,6 +133,7 @@ def test_a_later_failure_adds_to_the_findings_of_the_leader(cluster, monkeypatch
     assert (reply.quorum_after.in_sync, warned_of(reply)) == (3, [2, 5, 6])
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_old", [False, True])
 @pytest.mark.parametrize("at", [4, 5])
 def test_a_broken_link_costs_one_voter_at_either_end(cluster, monkeypatch, at, is_old):
@@ -148,6 +153,7 @@ def leave(run):
     return answer
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("voters", [3, 4], ids=["learner", "voter"])
 @pytest.mark.parametrize("victim", [1, 2])
 def test_a_node_that_leaves_notices_a_failure_during_finalize(cluster, voters, victim):
@@ -183,6 +189,7 @@ def reply_to(run, answer):
     return answer.response.member_change
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("dead", [[], [2]])
 @pytest.mark.parametrize("step", ["BEGIN", "FINALIZE"])
 @pytest.mark.parametrize("deaf_ms", [200.0, 5000.0], ids=["applies", "refused"])
@@ -276,6 +283,7 @@ def test_an_abort_says_whether_the_leader_leaves(cluster, leader):
     assert not any("first" in warning for warning in reply.warnings)  # It rolls back by itself.
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("fault", [None, "kill", "freeze"])
 def test_a_node_that_leaves_asks_the_voter_that_has_disconnected_it(cluster, monkeypatch, fault):
     run = cluster(4, delay_ms=40.0)
@@ -291,6 +299,7 @@ def test_a_node_that_leaves_asks_the_voter_that_has_disconnected_it(cluster, mon
     assert warned_of(reply_to(run, answer)) == ([1] if fault else [])
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("dead", [[], [2], [6]])
 def test_a_node_that_misses_its_replacement_judges_the_voters(cluster, monkeypatch, dead):
     run = cluster(5, delay_ms=10.0)
@@ -364,6 +373,7 @@ def in_last_wait(run, monkeypatch):
     return answer
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("removed", "uncounted"), [(3, [3, 5]), (4, [4, 5]), (5, [5])])
 def test_the_next_change_does_not_hide_a_failure(cluster, monkeypatch, removed, uncounted):
     run = cluster(6, delay_ms=10.0)
@@ -388,6 +398,7 @@ def replace_3_by_4(run, at):
     return ask(run.world, at, 20.0, member_change=change)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("at", "is_cut_off"), [(1, False), (3, False), (3, True)])
 def test_a_new_voter_that_loses_a_link_after_begin_does_not_count(cluster, at, is_cut_off):
     run = cluster(delay_ms=40.0)

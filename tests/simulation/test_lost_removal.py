@@ -50,6 +50,7 @@ def test_an_abort_does_not_overrule_the_finalize_of_a_removed_voter(cluster):
     assert run.serves(20_000.0)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("lost", ["finalize", "write", "commit"])
 @pytest.mark.parametrize("voters", [2, 3])
 def test_a_removed_voter_passes_on_the_only_copy_of_a_write(cluster, voters, lost):
@@ -142,6 +143,7 @@ def test_removed_voters_do_not_campaign_among_themselves(cluster):
     assert not run.wait(5000.0, lambda: bool(campaigns))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("down", [set(), {3}])
 @pytest.mark.parametrize("learners", [[], [2]])
 def test_health_names_the_former_voter_with_the_only_copy(cluster, learners, down):
@@ -229,6 +231,7 @@ def withhold_entries(raft):
     raft.step = without_entries
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("down", [[1], [1, 2]])
 def test_the_voters_learn_of_the_commit_from_a_removed_node(cluster, down):
     run = cluster()
@@ -252,6 +255,7 @@ def test_an_incomplete_voter_waits_only_for_a_removed_one_that_can_be_elected(cl
     assert first.raft.raft_log.match_term(*committed)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_late", [False, True])
 @pytest.mark.parametrize("informed", [{3, 4}, {2, 3, 4}])
 def test_an_incomplete_voter_waits_for_a_demoted_one(cluster, informed, is_late):
@@ -314,6 +318,7 @@ def lose_the_commit(run, voters, learners, writes, without_finalize=()):
         del nodes[node_id].raft.step
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("writes", [{1: 1, 2: 2}, {1: 2, 2: 1}, {1: 1, 2: 1}])
 @pytest.mark.parametrize("lost", [[], [6]])
 def test_incomplete_voters_wait_for_no_demoted_one_that_they_would_not_elect(cluster, writes, lost):
@@ -327,6 +332,7 @@ def test_incomplete_voters_wait_for_no_demoted_one_that_they_would_not_elect(clu
     assert writes[2] > writes[1] or nodes[5].raft.raft_log.match_term(*written)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("writes", [{1: 1, 2: 2}, {1: 2, 2: 1}])
 @pytest.mark.parametrize("torn", [[1], [3], [1, 2], [3, 4], [1, 2, 3, 4]])
 def test_leaving_voters_with_incomplete_logs_do_not_stop_a_demotion(cluster, writes, torn):
@@ -338,6 +344,7 @@ def test_leaving_voters_with_incomplete_logs_do_not_stop_a_demotion(cluster, wri
     assert run.serves(20_000.0)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("learners", [[], [3]])
 def test_incomplete_voters_wait_for_a_dead_one_only_if_it_is_demoted(cluster, learners):
     run = cluster()

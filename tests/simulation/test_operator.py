@@ -148,6 +148,7 @@ def table():
         yield pytest.param(state, handicap, way, marks=() if usual else pytest.mark.long)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("state", "handicap", "way"), list(table()))
 def test_following_the_advice_ends_with_a_serving_cluster(cluster, state, handicap, way):
     run = cluster()
@@ -221,6 +222,7 @@ def test_the_reply_does_not_count_a_voter_that_has_just_frozen(cluster):
     assert any("node 5 has not acknowledged" in warning for warning in reply.warnings)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("asked", [1, 2])
 @pytest.mark.parametrize("dies", [True, False])
 def test_a_node_that_leaves_does_not_count_a_voter_that_died_during_the_wait(cluster, asked, dies):

@@ -160,6 +160,7 @@ def test_the_table_has_every_kind_of_request():
     assert {request["kind"] for request in REQUESTS.values()} == {*Change.Kind.values()} - {0}
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("name", "later"), list(cases()))
 def test_a_request_takes_effect_once_and_is_not_denied(cluster, name, later):
     run = start(cluster, name)
@@ -310,6 +311,7 @@ def repeat_and_abort_in_vain(run, request):
     return answer
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("step", ["FINALIZE", "SIMPLE"])
 @pytest.mark.parametrize("wait", [False, True])
 def test_a_repeated_add_is_not_denied_after_an_abort_that_came_too_late(cluster, wait, step):

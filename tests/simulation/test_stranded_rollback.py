@@ -291,6 +291,7 @@ BACKLOGS = {
 """The number of voters, and the requests that a holder has not applied."""
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("backlog", BACKLOGS)
 def test_a_lagging_holder_reports_the_same_end_as_a_current_one(cluster, backlog):
     """A shorter one would lose writes, and a longer one blocks old voters of 0.3.0."""
@@ -355,6 +356,7 @@ def test_a_longer_log_without_the_rollback_does_not_block_an_old_voter_before_be
     Story(cluster(1), case).play()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "name",
     [

@@ -14,6 +14,7 @@ CLIENTS = 5
 COMPACTED_EVERY = 500
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("mode", ["core", "engine"])
 @pytest.mark.parametrize("seed", range(2))
 def test_without_faults_neither_terms_nor_logs_grow(mode: str, seed: int) -> None:

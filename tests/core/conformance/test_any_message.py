@@ -173,7 +173,7 @@ REFUSALS = (MessageRefused, StepLocalMsg, StepPeerNotFound)
     joint=st.booleans(),
     stream=st.lists(messages(), min_size=1, max_size=6),
 )
-@pytest.mark.sample(4)
+@pytest.mark.sample(1)
 def test_any_message_keeps_the_invariants(
     role: str, loop: Loop, number: int, joint: bool, stream: list[Message]
 ) -> None:

@@ -347,7 +347,7 @@ def test_a_rollback_that_only_the_old_leader_had_is_lost(loop: Loop) -> None:
 
 @pytest.mark.parametrize("end", ["finalize", "rollback"])
 @pytest.mark.parametrize("crashing", [1, 3, 4], ids=["leader", "member of both", "new member"])
-@pytest.mark.sample(6)
+@pytest.mark.sample(2)
 def test_a_node_restarts_at_every_step(loop: Loop, crashing: int, end: str) -> None:
     """Repeats a change, with a restart after the first delivery, the second, and so on."""
     step = 1

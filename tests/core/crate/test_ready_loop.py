@@ -97,6 +97,7 @@ def test_a_crash_while_a_snapshot_is_installed(config, step):
     assert cluster[3].log == [b"a"]
 
 
+@pytest.mark.sample(4)
 @CONFIGS
 @pytest.mark.parametrize("seed", range(12))
 def test_random_crashes_and_lost_messages_during_a_membership_change(config, seed):

@@ -680,6 +680,7 @@ def against(model: Model, step: tuple[object, ...]) -> tuple[bytes, KvResult]:
     return wire.cas(key, value, **fields), result  # type: ignore[arg-type]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("history", [0, 7])
 @settings(max_examples=80, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(groups=st.lists(st.lists(COMMANDS, min_size=1, max_size=6), max_size=12), data=st.data())

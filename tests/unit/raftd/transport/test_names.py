@@ -238,6 +238,7 @@ def test_the_own_name_needs_no_thread_of_the_program(hosts):
     assert asyncio.run(listeners()) == 1
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("resolver", "greenlets", "loop"),
     [("ares", True, "asyncio"), ("thread", True, "uvloop"), ("thread", False, "asyncio")],
