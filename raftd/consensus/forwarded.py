@@ -15,7 +15,6 @@ from raftd.consensus.pending import (
 )
 from raftd.consensus.validate import Reason, valid_forward
 from raftwire.envelope import (
-    CONTROL,
     NAMED,
     PROPOSAL,
     machine_name,
@@ -76,6 +75,9 @@ class Guard(Protocol):
 
     def vet(self, machine: str, data: bytes) -> AdminError | None:
         """Return an error unless all members can apply a command."""
+
+    def takes_space(self, context: bytes, data: bytes) -> bool:
+        """Return whether `refusal` holds for a command."""
 
 
 class ForwardedProposals:
@@ -161,12 +163,7 @@ class ForwardedProposals:
         self, peer_id: int, items: list[tuple[bytes, bytes]], refusal: AdminError
     ) -> list[tuple[bytes, bytes]]:
         """Refuse forwarded proposals, except deletes and the daemon's own; return those."""
-        refused = {
-            context
-            for context, data in items
-            if context[0] != CONTROL
-            and not self._context.owner.frees_space(data, machine_name(context))
-        }
+        refused = {context for context, data in items if self._guard.takes_space(context, data)}
         if refused:
             words = f"on leader {self._id}: {refusal.message}"
             error = AdminError(refusal.code, words, hint=refusal.hint, details=refusal.details)

@@ -33,6 +33,7 @@ from raftd.consensus.pending import (
     no_such_machine,
     over_limit,
 )
+from raftd.consensus.throttle import is_from_client
 from raftd.state_machine.applier import Applied
 from raftd.telemetry.timing import Durations
 from raftwire.envelope import (
@@ -177,6 +178,12 @@ class Proposals(AdmittedRequests):
             return no_such_machine(machine)
         return self._check(machine, data) if machine in self._checked else None
 
+    def takes_space(self, context: bytes, data: bytes) -> bool:
+        """Return whether `refusal` holds for a command."""
+        if context[0] == CONTROL:
+            return is_from_client(CONTROL, data)
+        return not self._frees_space(data, machine_name(context))
+
     @property
     def _stays_leader(self) -> bool:
         return self._raft.leader_id == self._id and not self._raft.lead_transferee
@@ -197,6 +204,8 @@ class Proposals(AdmittedRequests):
             local: It rests on what this leader has checked, so it is refused in a later term.
             first: It is appended before the proposals that are held now.
         """
+        if self.refusal is not None and self._stays_leader and is_from_client(CONTROL, data):
+            return self.refusal
         refusal = self._hold(CONTROL, client, request_id, data, "", seconds)
         if refusal is None and local:
             self._bind_to_term()

@@ -13,6 +13,7 @@ from typing import Any, Final
 from raft import DropReason, ProposalDropped, RawNode
 from raftwire.envelope import CONTROL
 from raftwire.limits import KIB, MIB
+from raftwire.peer import ControlCommand
 
 SMALL_BYTES_MAX: Final = 512
 """Commands up to this size always pass, so that locks and most deletes do not wait."""
@@ -36,6 +37,11 @@ _LIMIT_BYTES_MAX: Final = 256 * MIB
 """No node is this fast, so a higher limit needs no accounting."""
 
 
+def is_from_client(kind: int, data: bytes) -> bool:
+    """Return whether a command has a client's data, including the padding of `raftctl bench`."""
+    return kind != CONTROL or bool(ControlCommand.FromString(data).noop.padding)
+
+
 class Throttle:
     """Guards the leader's log; after an alarm, as a leaky bucket for one second of writes."""
 
@@ -44,6 +50,7 @@ class Throttle:
         self._limit = 0  # In bytes; 0: none.
         self._level = self._level_at = 0.0
         self._slow_until = -math.inf
+        self._large_at = -math.inf  # When a command above the medium size last passed.
 
     def note_alarm(self) -> None:
         """This node has too little free space."""
@@ -69,20 +76,25 @@ class Throttle:
         sizes = [
             len(data)
             for context, data in items
-            if len(data) > SMALL_BYTES_MAX and context[0] != CONTROL
+            if len(data) > SMALL_BYTES_MAX and is_from_client(context[0], data)
         ]
         if not sizes or raft.lead_transferee:  # During a transfer they wait for the next leader.
             return 0
         is_slow = now < self._slow_until
         recent = self._level - self._limit * (now - self._level_at) if is_slow else 0
         self._level, self._level_at = max(recent, raft.uncommitted_size), now
-        limit = self._limit if max(sizes) > MEDIUM_BYTES_MAX else 2 * self._limit
+        is_large = max(sizes) > MEDIUM_BYTES_MAX
+        # Medium commands alone can keep the level above the limit.
+        is_overdue = is_large and len(sizes) == 1 and now - self._large_at >= 1
+        level = raft.uncommitted_size if is_overdue else self._level
         # The last one may overflow, or one that exceeds the limit would never pass.
-        if self._level + sum(sizes[:-1]) >= limit:
+        if level + sum(sizes[:-1]) >= (self._limit if is_large else 2 * self._limit):
             raise ProposalDropped(
                 DropReason.UNCOMMITTED_LIMIT,
                 f"the disk of leader {raft.id} is nearly full, so it accepts {self._limit} bytes "
                 f"{'a second' if is_slow else 'in flight'} (--min-free-disk); write more slowly, "
                 "or free space there",
             )
+        if is_large:
+            self._large_at = now
         return sum(sizes)

@@ -13,6 +13,7 @@ from raftwire import AdminError
 from raftwire.envelope import CONTROL, PROPOSAL
 from raftwire.errors import Code
 from raftwire.limits import KIB, MIB
+from raftwire.peer import ControlCommand
 from tests.daemon.storage.test_disks import small_disk
 from tests.daemon.storage.test_low_space import rocksdb_log
 from tests.harness.processes import Cluster, wait_for
@@ -26,9 +27,9 @@ class Leader:
             self.throttle.note_alarm()
         self.throttle.adapt(free_mib * MIB, reserve_mib * MIB)
 
-    def accepted(self, *sizes, kind=PROPOSAL):
+    def accepted(self, *sizes):
         """Return how often a batch of these sizes is accepted now, up to 300 times."""
-        items = [(bytes([kind]), bytes(size)) for size in sizes]
+        items = [(bytes([PROPOSAL]), bytes(size)) for size in sizes]
         for count in range(300):
             try:
                 self.throttle.append(items)
@@ -73,15 +74,37 @@ def test_small_commands_and_those_of_the_daemon_pass():
     assert leader.accepted(16 * KIB + 1) == 0
     assert leader.accepted(16 * KIB) == 256
     assert leader.accepted(513) == 0
-    assert leader.accepted(512) == leader.accepted(MIB, kind=CONTROL) == 300
+    assert leader.accepted(512) == 300
+    own = ControlCommand(noop={}).SerializeToString() * KIB
+    leader.throttle.append([(bytes([CONTROL]), own)])
+    padded = ControlCommand(noop={"padding": bytes(KIB)}).SerializeToString()
+    with pytest.raises(ProposalDropped):
+        leader.throttle.append([(bytes([CONTROL]), padded)])
+
+
+def test_a_large_command_passes_each_second_beside_many_medium_ones():
+    leader = Leader()
+    for leader.now in range(3):
+        leader.accepted(16 * KIB, 16 * KIB)
+        assert leader.accepted(MIB) == 1
+
+
+def test_full_disks_refuse_the_data_of_a_benchmark():
+    with Cluster(2, "--min-free-disk", "100000GiB") as cluster:
+        cluster.start()
+        for node in cluster.nodes.values():
+            with node.client(timeout=60) as client:
+                assert client.propose(b"", noop=True).index
+                with pytest.raises(AdminError, match="QUOTA"):
+                    client.propose(b"data", noop=True, timeout=5)
 
 
 def test_a_burst_before_space_ran_low_delays_writes_for_a_second_at_most():
     leader = Leader(1000)
     leader.accepted(MIB)
     leader.throttle.adapt(70 * MIB, 64 * MIB)
-    leader.now = 1.1
-    assert leader.accepted(MIB) == 1
+    leader.now = 1.5
+    assert leader.accepted(MIB) == 2
 
 
 @pytest.mark.long
