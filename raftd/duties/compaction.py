@@ -17,6 +17,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.failpoints import hit
 from raftd.storage.log_store import BOOTSTRAP_INDEX
+from raftwire.errors import AdminError, Code
 from raftwire.limits import KIB, MIB
 
 HELD_FACTOR: Final = 8
@@ -25,6 +26,9 @@ HELD_FACTOR: Final = 8
 _RECLAIM_BYTES: Final = 64 * MIB
 """Reclaim disk space once the dropped entries had this many bytes, with the changes that they made.
 That rewrites all entries that are kept."""
+
+_PAUSE_SECONDS: Final = 0.1
+"""Between attempts to continue a rewrite that waits for scans to end."""
 
 _KEPT_BYTES: Final = 256 * KIB
 """Bytes of entries kept even on a full disk, for slightly lagging followers."""
@@ -69,6 +73,7 @@ class Compaction:
         self._inherited = inherited
         inherited.on_measured.append(self._measured)
         self._reclaiming: asyncio.Task[None] | None = None
+        self._reclaims_again = False
 
     @property
     def _step(self) -> int:
@@ -195,23 +200,34 @@ class Compaction:
         return max(0, first - before)
 
     def reclaim(self, *, thorough: bool = False) -> None:
-        """Reclaim the space of deleted data in a thread, unless that is already running."""
+        """Reclaim the space of deleted data in a thread, one run at a time."""
         if self._reclaiming is None:
             self._reclaimable = 0
             self._reclaiming = asyncio.create_task(self._reclaim(thorough))
+        elif thorough:  # The running one may have passed the data, and an idle node asks only once.
+            self._reclaims_again = True
 
     async def reclaim_all(self) -> None:
         """Return once the space of all data that is deleted by now has been reclaimed."""
-        if self._reclaiming is not None:  # It may have passed that data already.
-            await asyncio.shield(self._reclaiming)
+        earlier = self._reclaiming
         self.reclaim(thorough=True)
-        assert self._reclaiming is not None
-        await asyncio.shield(self._reclaiming)
+        if earlier is not None:
+            await asyncio.shield(earlier)
+        if self._reclaiming is not None:
+            await asyncio.shield(self._reclaiming)
+        if self._node.failed:
+            raise AdminError(Code.SHUTTING_DOWN, f"node {self._node.id} is stopping")
 
     async def _reclaim(self, thorough: bool) -> None:
+        node = self._node
         try:
-            await self._threads.run(lambda: self._store.reclaim(thorough))
+            while not await self._threads.run(lambda: self._store.reclaim(thorough)):
+                if await node.until(lambda: node.failed, node.loop.time() + _PAUSE_SECONDS):
+                    return
         except Exception as error:
             self._fail(error)
         finally:
             self._reclaiming = None
+        if self._reclaims_again and not node.failed:
+            self._reclaims_again = False
+            self.reclaim(thorough=True)

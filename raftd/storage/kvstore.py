@@ -193,8 +193,11 @@ class KeyValueStore(Protocol):
     def worth_reclaiming(self) -> bool:
         """Whether ``reclaim`` would probably free a large part of the space."""
 
-    def reclaim(self) -> None:
-        """Reclaim the space of all deleted keys, and of the WAL. Blocks like ``compact``."""
+    def reclaim(self) -> bool:
+        """Reclaim the space of all deleted keys, and of the WAL. Blocks like ``compact``.
+
+        Return False if it has paused because of open scans; the next call continues.
+        """
 
     def checkpoint(self, path: str) -> None:
         """Make a complete, consistent copy at ``path``, which must not exist. Blocks."""

@@ -568,15 +568,15 @@ class LogStore:
         self._bounds = bounds
         self._last_index_at_bounds = last_index
 
-    def reclaim(self, thorough: bool = False) -> None:
+    def reclaim(self, thorough: bool = False) -> bool:
         """Reclaim the space of dropped entries or, if ``thorough``, of all deleted data.
 
-        Blocks; meant for a worker thread.
+        Blocks; meant for a worker thread. Return False if it has paused; the next call continues.
         """
         if thorough:
-            self.kv.reclaim()
-        else:
-            self.kv.compact(_LOG, None, _pack_u64(self._truncated_index + 1))
+            return self.kv.reclaim()
+        self.kv.compact(_LOG, None, _pack_u64(self._truncated_index + 1))
+        return True
 
     def close(self) -> None:
         """Sync, record the exact bounds, close the store. Blocks."""

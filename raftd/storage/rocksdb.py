@@ -23,8 +23,9 @@ import re
 import shutil
 import tempfile
 import weakref
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice, pairwise
+from itertools import chain, islice, pairwise, product
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -150,6 +151,8 @@ class RocksStore:
         # Since the last `reclaim`: of this run, and of earlier ones; None: not looked up yet.
         self._deletes = 0
         self._earlier_deletes: int | None = None
+        # The ranges that a paused `reclaim` has yet to rewrite.
+        self._unreclaimed: deque[tuple[ColumnFamily, tuple[bytes | None, bytes | None]]] = deque()
         self._views: weakref.WeakSet[_RocksView] = weakref.WeakSet()
         #: Size of the unreadable tail of the WAL that was left out at the opening.
         self.torn_bytes = 0 if torn is None else torn.size
@@ -370,18 +373,24 @@ class RocksStore:
             self._earlier_deletes = sum(map(_stored_deletes, self._tables))
         return self._earlier_deletes + self._deletes >= max(_DELETES_MIN, keys // 4)
 
-    def reclaim(self) -> None:
+    def reclaim(self) -> bool:
         """Flush the memtables, then rewrite all tables without their deleted keys.
 
         Table by table: each step needs free space for a few of them only.
         """
-        self._deletes = self._earlier_deletes = 0
-        self.flush()
-        self._disk_budget.before_rewrite(self.free_bytes())
-        bounds = sorted({table["start_key"] for table in self._db.live_files()})
-        for family in ColumnFamily:
-            for start, end in pairwise([None, *bounds, None]):
-                self.compact(family, start, end)
+        if not (ranges := self._unreclaimed):
+            self._deletes = self._earlier_deletes = 0
+            self.flush()
+            self._disk_budget.before_rewrite(self.free_bytes())
+            bounds = sorted({table["start_key"] for table in self._db.live_files()})
+            ranges.extend(product(ColumnFamily, pairwise([None, *bounds, None])))
+        while ranges:
+            family, (start, end) = ranges[0]
+            if not self._disk_budget.may_rewrite(family, self.free_bytes()):
+                return False
+            self.compact(family, start, end)
+            ranges.popleft()
+        return True
 
     def checkpoint(self, path: str) -> None:
         """Make a consistent copy of the database at ``path``: hard links where it can.

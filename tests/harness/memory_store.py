@@ -271,8 +271,9 @@ class MemoryStore:
 
     worth_reclaiming = False
 
-    def reclaim(self) -> None:
+    def reclaim(self) -> bool:
         """Do nothing, as ``compact``."""
+        return True
 
     def checkpoint(self, path: str) -> None:
         """Refuse: there are no files to copy."""

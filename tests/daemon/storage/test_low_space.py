@@ -58,14 +58,14 @@ def test_compactions_are_small_while_space_is_low(tmp_path, free_mib, is_small):
     rng = random.Random(0)
     with create(tmp_path) as store:
         write(store, 360, rng)
-        store.reclaim()
+        wait_for("the rewrite", store.reclaim)
     for path in (tmp_path / "db").glob("LOG*"):
         path.unlink()
     with closing(RocksStore.open(tmp_path)) as store:
         leave(store, free_mib)
         assert not had_small_compactions(tmp_path / "db"), "the change itself might not fit"
         write(store, 10, rng)
-        store.reclaim()
+        wait_for("the rewrite", store.reclaim)
         assert sum(1 for _ in store.scan(ColumnFamily.STATE)) == 370
     assert (largest_compaction(tmp_path) < 48 * MIB) == is_small
 
@@ -77,6 +77,25 @@ def test_the_sizes_outlast_restarts_until_there_is_space_again(tmp_path):
         with closing(RocksStore.open(tmp_path)) as store:
             leave(store, free_mib)
         assert had_small_compactions(tmp_path / "db") == is_small
+
+
+def test_a_rewrite_waits_for_a_scan_that_keeps_its_tables(tmp_path):
+    with create(tmp_path) as store:
+        leave(store, 900)
+        write(store, 240, random.Random(0))
+        assert store.reclaim()
+        scan = store.scan(ColumnFamily.STATE, b"", None)
+        keys = [key for key, _ in store.scan(ColumnFamily.STATE, b"", None)]
+        store.free_bytes = lambda: 16 * MIB
+        for key in keys[::4]:
+            batch = store.new_batch()
+            batch.delete(ColumnFamily.STATE, key)
+            store.write(batch)
+        assert not store.reclaim()
+        assert not store.reclaim()
+        assert [key for key, _ in scan] == keys
+        wait_for("the end of the rewrite", store.reclaim)
+    assert sum(map(os.path.getsize, tmp_path.rglob("*.sst"))) < 50 * MIB
 
 
 def test_an_opening_never_records_the_usual_sizes_in_between(tmp_path, monkeypatch):
@@ -104,7 +123,7 @@ def test_writes_are_refused_while_a_backlog_needs_the_free_space(tmp_path):
         store.flush()
         quota.update()
         assert "compactions are about to need" in quota.error.message
-        store.reclaim()
+        wait_for("the rewrite", store.reclaim)
         quota.update()
         assert quota.error is None
 
