@@ -624,6 +624,22 @@ def test_a_repair_takes_no_member_that_is_in_a_dispute_for_a_part_of_the_majorit
     assert "nothing was changed" in run.request(4, 30.0, repair={}).error.message
 
 
+def test_a_run_ends_when_a_change_gives_the_majority_to_members_with_one_mistake(cluster):
+    run = cluster()
+    world, nodes = run.world, run.world.nodes
+    done(run, 1, kind=Change.ADD_LEARNER, id=4, addr="host4")
+    run.wait(3000.0)
+    run.kill(3)
+    nodes[1].mistakes = nodes[4].mistakes = 1
+    while not nodes[2].witnesses.differing():
+        run.serves(1000.0)
+    assert not world.has_wrong_majority()
+    run._rounds = lambda: change(run, 1, kind=Change.CHANGE, voters=(1, 2, 4))
+    run.phases()
+    assert world.checker.counters["wrong_majority"] == 1
+    assert world.checker.conf.quorums() == ({1, 2, 4},)
+
+
 def test_a_wrong_voter_and_its_copy_do_not_outvote_the_member_that_they_remove(cluster):
     run = cluster(voters=2, mechanisms=("wrong_members",))
     wrong, sound = run.world.nodes[1], run.world.nodes[2]

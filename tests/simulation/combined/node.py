@@ -318,6 +318,15 @@ class FullWorld(World):
         self._mistaken_at[index] = alike
         return True
 
+    def has_wrong_majority(self):
+        """Return whether a change of voters has given the majority to nodes with one mistake."""
+        voters = self.checker.conf.quorums()
+        return any(
+            len(still := alike & self.faulty()) > 1 and has_majority(voters, still)
+            for alike in self._mistaken_at.values()
+            if len(alike) > 1
+        )
+
     def prepare(self, run, held_version, first_version):
         """Set what the first start of the nodes needs; before ``__init__``."""
         self.run, self.folder = run, run.folder

@@ -56,6 +56,10 @@ _ELECTIONS_MAX = 20
 _MEMORY = "/dev/shm"
 
 
+class _WrongMajority(Exception):
+    """Ends a run: independent voters with the same mistake outvote the sound ones by design."""
+
+
 class CombinedRun(OperatorRun):
     """A run with the mechanisms that its settings name."""
 
@@ -109,6 +113,8 @@ class CombinedRun(OperatorRun):
         """Run the rounds."""
         try:
             self._rounds()
+        except _WrongMajority:
+            self.world.checker.count("wrong_majority")
         except Difference as difference:
             raise self.violation("objects", str(difference)) from None
         except Violation as violation:
@@ -193,6 +199,8 @@ class CombinedRun(OperatorRun):
         logged = sum(len(n.raft.membership_log) for n in self.world.nodes.values() if n.up)
         moments = (len(checker.leaders), len(checker.confs), logged)
         if moments != self._moments:
+            if self.world.has_wrong_majority():
+                raise _WrongMajority
             self._moments = moments
             self.moment()
 
