@@ -6,6 +6,7 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.duties.compaction import Compaction
 from raftd.duties.leader import LeaderDuties
+from raftd.storage.kvstore import PINNED_SHARE_MAX
 from raftwire.errors import AdminError, Code
 from raftwire.limits import MIB
 
@@ -59,7 +60,9 @@ class Quota:
     def update(self) -> None:
         """Measure, and free space if it is low. Called every second."""
         config, written = self._config, self._writer.bytes_written
-        self.used, self.free = self._disk.disk_usage(), self._disk.free_bytes()
+        # Otherwise a client that only reads could raise the alarm, which drops the history.
+        pinned = self._disk.pinned_bytes()
+        self.used, self.free = max(0, self._disk.disk_usage() - pinned), self._disk.free_bytes()
         self._disk.tune()
         backlog = self._disk.compaction_backlog()
         left = self.free - backlog - config.min_free_disk
@@ -80,6 +83,14 @@ class Quota:
             self._attempted = now
             self._compaction.reclaim(thorough=True)
         self._duties.make_room()
+
+    def scans_must_end(self) -> bool:
+        """Return whether open scans keep space that a nearly full disk needs."""
+        disk = self._disk
+        if not (pinned := disk.pinned_bytes()):
+            return False
+        free = disk.free_bytes() - disk.compaction_backlog()
+        return free < self._config.min_free_disk / _LOW_SPACE and pinned > free * PINNED_SHARE_MAX
 
     def _spared_bytes(self) -> int:
         """Return how much log to keep for lagging members, for which a snapshot may not fit."""

@@ -45,6 +45,12 @@ _STEP_COST: Final = 256 * KIB
 
 _READ_ATTEMPTS: Final = 3
 
+_SPACE_CHECK_SECONDS: Final = 0.05
+_KEEPS_SPACE: Final = (
+    "the disk is nearly full, and this long read kept the node from freeing space; ask again,"
+    " or for a smaller range"
+)
+
 
 def range_(call: EtcdCall, request: pb.RangeRequest) -> None:
     query = kv.KvQuery()
@@ -222,13 +228,21 @@ class _Reader(_StepCounter):
         steps = machine.pager.read(
             reader, at, machine.revision, ANSWER_BYTES_MAX, may_cut=may_cut, bytes_used=self._bytes
         )
+        member = self._backend.member
+        checked_at = member.loop.time()
         try:
             while self._backend.reader is reader:
                 next(steps)
                 yield
+                if (now := member.loop.time()) >= checked_at + _SPACE_CHECK_SECONDS:
+                    checked_at = now
+                    if member.quota.scans_must_end():
+                        raise EtcdError(*errors.TIMED_OUT, _KEEPS_SPACE)
         except StopIteration as done:
             selection: Selection = done.value
             return selection
+        finally:
+            steps.close()  # The traceback of an error would keep its scan open.
         # The history of the former state is being deleted, and could look complete.
         raise EtcdError(*errors.TIMED_OUT, "the node has installed a snapshot meanwhile; ask again")
 
@@ -365,6 +379,8 @@ class _ResultTranslator(_StepCounter):
                 return
             except CommandRefused as error:
                 why = str(error)
+            except EtcdError:  # Its advice to ask again would repeat the transaction.
+                why = "the read was interrupted"
         raise EtcdError(
             Status.UNKNOWN,
             f"the transaction was applied, and the store had revision {self._revision} after it,"

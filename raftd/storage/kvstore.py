@@ -87,6 +87,10 @@ class DataDirError(StoreError):
     """The data directory cannot be used: missing, not ours, or open to others."""
 
 
+PINNED_SHARE_MAX: Final = 1 / 8
+"""While a store frees space, open scans may keep replaced data of this share of the free bytes."""
+
+
 class ColumnFamily(enum.IntEnum):
     """The four key spaces. IntEnum, so that a lookup by family costs what one by int does."""
 
@@ -233,6 +237,9 @@ class KeyValueStore(Protocol):
 
     def compaction_backlog(self) -> int:
         """Return the further free bytes that compactions need because writes have outrun them."""
+
+    def pinned_bytes(self) -> int:
+        """Return the part of `disk_usage` that is freed when the open scans end."""
 
     def disk_usage(self) -> int:
         """Return the bytes the store's files take."""

@@ -49,6 +49,7 @@ from raftd.storage.growth import SIDE_GROWTH
 from raftd.storage.host_faults import HostFault, explain, host_fault
 from raftd.storage.incomplete import SIDE_INCOMPLETE, TERM_UNKNOWN
 from raftd.storage.kvstore import (
+    PINNED_SHARE_MAX,
     Batch,
     ColumnFamily,
     CorruptionError,
@@ -386,7 +387,7 @@ class RocksStore:
             ranges.extend(product(ColumnFamily, pairwise([None, *bounds, None])))
         while ranges:
             family, (start, end) = ranges[0]
-            if not self._disk_budget.may_rewrite(family, self.free_bytes()):
+            if self._disk_budget.pinned(family) > self.free_bytes() * PINNED_SHARE_MAX:
                 return False
             self.compact(family, start, end)
             ranges.popleft()
@@ -453,6 +454,11 @@ class RocksStore:
         """Return the further free bytes that compactions need because writes have outrun them."""
         self._check_open()
         return self._disk_budget.backlog()
+
+    def pinned_bytes(self) -> int:
+        """Return the bytes of the replaced tables that open scans keep on the disk."""
+        self._check_open()
+        return sum(map(self._disk_budget.pinned, ColumnFamily))
 
     def disk_usage(self) -> int:
         """Return the bytes allocated to the database; snapshots and saved states do not count.

@@ -65,11 +65,11 @@ class DiskBudget:
             if free < LOW_SPACE_BYTES and not self._is_small[family]:
                 self._set(family, is_small=True)
 
-    def may_rewrite(self, family: ColumnFamily, free: int) -> bool:
-        """Return False while open scans keep too many replaced tables on the disk."""
+    def pinned(self, family: ColumnFamily) -> int:
+        """Return the bytes of the replaced tables that open scans keep on the disk."""
         size = self._tables[family].property_int_value
         total, live = size("rocksdb.total-sst-files-size"), size("rocksdb.live-sst-files-size")
-        return (total or 0) - (live or 0) <= free // 8
+        return max(0, (total or 0) - (live or 0))
 
     def backlog(self) -> int:
         """Return by how many bytes the next compaction exceeds a small one."""

@@ -305,6 +305,9 @@ class MemoryStore:
     def compaction_backlog(self) -> int:
         return 0
 
+    def pinned_bytes(self) -> int:
+        return 0
+
     def disk_usage(self) -> int:
         """Return the bytes of all keys and values."""
         return sum(
