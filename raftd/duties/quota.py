@@ -26,6 +26,9 @@ _RECLAIM_SECONDS: Final = 30.0
 _SPARED_BYTES_MAX: Final = 8 * MIB
 """Each attempt to free space copies the log that it spares."""
 
+_COMPACTIONS_BYTES: Final = 64 * MIB
+"""The free space that compactions need, however small ``--min-free-disk`` is."""
+
 
 class Quota:
     """Refuses proposals while the data exceeds ``--quota``, or the disk is nearly full.
@@ -90,7 +93,8 @@ class Quota:
         if not (pinned := disk.pinned_bytes()):
             return False
         free = disk.free_bytes() - disk.compaction_backlog()
-        return free < self._config.min_free_disk / _LOW_SPACE and pinned > free * PINNED_SHARE_MAX
+        reserve = max(self._config.min_free_disk, _COMPACTIONS_BYTES)
+        return free < reserve / _LOW_SPACE and pinned > free * PINNED_SHARE_MAX
 
     def _spared_bytes(self) -> int:
         """Return how much log to keep for lagging members, for which a snapshot may not fit."""

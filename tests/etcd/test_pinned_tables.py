@@ -45,7 +45,7 @@ async def pinning_read(folder, monkeypatch, read):
 
     monkeypatch.setattr(paging, "select", slow_select)
     monkeypatch.setattr(keys, "_SPACE_CHECK_SECONDS", 0)
-    async with node_in_this_loop(folder, min_free_disk="4MiB") as port:
+    async with node_in_this_loop(folder, min_free_disk="0") as port:
         await write_tables(port)
         _, answer = port.begin(*READS[read])
         await has_begun.wait()
@@ -54,7 +54,7 @@ async def pinning_read(folder, monkeypatch, read):
 
 
 @pytest.mark.parametrize(
-    ("read", "free_mib", "status"), [*((read, 4, 503) for read in READS), ("count", 6, 200)]
+    ("read", "free_mib", "status"), [*((read, 4, 503) for read in READS), ("count", 70, 200)]
 )
 def test_a_read_ends_if_the_disk_needs_its_tables(tmp_path, monkeypatch, read, free_mib, status):
     async def run():
