@@ -6,7 +6,6 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.duties.compaction import Compaction
 from raftd.duties.leader import LeaderDuties
-from raftd.storage.kvstore import PINNED_SHARE_MAX
 from raftwire.errors import AdminError, Code
 from raftwire.limits import MIB
 
@@ -25,9 +24,6 @@ _RECLAIM_SECONDS: Final = 30.0
 
 _SPARED_BYTES_MAX: Final = 8 * MIB
 """Each attempt to free space copies the log that it spares."""
-
-_COMPACTIONS_BYTES: Final = 64 * MIB
-"""The free space that compactions need, however small ``--min-free-disk`` is."""
 
 
 class Quota:
@@ -63,9 +59,7 @@ class Quota:
     def update(self) -> None:
         """Measure, and free space if it is low. Called every second."""
         config, written = self._config, self._writer.bytes_written
-        # Otherwise a client that only reads could raise the alarm, which drops the history.
-        pinned = self._disk.pinned_bytes()
-        self.used, self.free = max(0, self._disk.disk_usage() - pinned), self._disk.free_bytes()
+        self.used, self.free = self._disk.disk_usage(), self._disk.free_bytes()
         self._disk.tune()
         backlog = self._disk.compaction_backlog()
         left = self.free - backlog - config.min_free_disk
@@ -86,15 +80,6 @@ class Quota:
             self._attempted = now
             self._compaction.reclaim(thorough=True)
         self._duties.make_room()
-
-    def scans_must_end(self) -> bool:
-        """Return whether open scans keep space that a nearly full disk needs."""
-        disk = self._disk
-        if not (pinned := disk.pinned_bytes()):
-            return False
-        free = disk.free_bytes() - disk.compaction_backlog()
-        reserve = max(self._config.min_free_disk, _COMPACTIONS_BYTES)
-        return free < reserve / _LOW_SPACE and pinned > free * PINNED_SHARE_MAX
 
     def _spared_bytes(self) -> int:
         """Return how much log to keep for lagging members, for which a snapshot may not fit."""

@@ -27,6 +27,7 @@ from raftd.state_machine.kv.txn import (
     too_many_operations,
 )
 from raftd.storage.cluster_settings import KV_COMMANDS_VERSION, WORK_LIMIT_VERSION
+from raftd.storage.scan_guard import ScanGuard
 from raftwire.limits import KIB, MIB
 from raftwire.proto import kv_pb2 as kv
 
@@ -45,7 +46,6 @@ _STEP_COST: Final = 256 * KIB
 
 _READ_ATTEMPTS: Final = 3
 
-_SPACE_CHECK_SECONDS: Final = 0.05
 _KEEPS_SPACE: Final = (
     "the disk is nearly full, and this long read kept the node from freeing space; ask again,"
     " or for a smaller range"
@@ -229,15 +229,13 @@ class _Reader(_StepCounter):
             reader, at, machine.revision, ANSWER_BYTES_MAX, may_cut=may_cut, bytes_used=self._bytes
         )
         member = self._backend.member
-        checked_at = member.loop.time()
+        guard = ScanGuard(member.store.kv, member.config.min_free_disk, member.loop.time)
         try:
             while self._backend.reader is reader:
                 next(steps)
                 yield
-                if (now := member.loop.time()) >= checked_at + _SPACE_CHECK_SECONDS:
-                    checked_at = now
-                    if member.quota.scans_must_end():
-                        raise EtcdError(*errors.TIMED_OUT, _KEEPS_SPACE)
+                if guard.must_end():
+                    raise EtcdError(*errors.TIMED_OUT, _KEEPS_SPACE)
         except StopIteration as done:
             selection: Selection = done.value
             return selection

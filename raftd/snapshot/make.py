@@ -20,6 +20,7 @@ from raftd.state_machine.applier import Applier
 from raftd.storage.host_faults import HostFault, explain
 from raftd.storage.kvstore import StoreError
 from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
+from raftd.storage.scan_guard import ScanGuard
 from raftd.telemetry.timing import now_ms
 from raftwire.errors import AdminError, Code
 
@@ -239,6 +240,12 @@ class SnapshotMaker:
         hit("snapshot.begin")
         self._replica.save()
         writer = SnapshotWriter(self._files.directory, self._store, self._applier, now_ms())
+        guard = ScanGuard(self._store.kv, self._config.min_free_disk, self._node.loop.time)
+
+        def step() -> bool:
+            if guard.must_end():
+                raise OSError("the disk is nearly full, and the snapshot kept old tables on it")
+            return writer.step()
 
         def settle() -> None:
             writer.settle()
@@ -247,7 +254,7 @@ class SnapshotMaker:
             self._require_space(0, margin=SETTLE_BYTES)
 
         try:
-            await self._threads.in_steps(writer.step, writer.stream, settle)
+            await self._threads.in_steps(step, writer.stream, settle)
             file = await self._threads.run(writer.finish)
         except BaseException:
             writer.abort()

@@ -87,10 +87,6 @@ class DataDirError(StoreError):
     """The data directory cannot be used: missing, not ours, or open to others."""
 
 
-PINNED_SHARE_MAX: Final = 1 / 8
-"""While a store frees space, open scans may keep replaced data of this share of the free bytes."""
-
-
 class ColumnFamily(enum.IntEnum):
     """The four key spaces. IntEnum, so that a lookup by family costs what one by int does."""
 
@@ -239,10 +235,10 @@ class KeyValueStore(Protocol):
         """Return the further free bytes that compactions need because writes have outrun them."""
 
     def pinned_bytes(self) -> int:
-        """Return the part of `disk_usage` that is freed when the open scans end."""
+        """Return the bytes that are freed when the open scans end."""
 
     def disk_usage(self) -> int:
-        """Return the bytes the store's files take."""
+        """Return the bytes the store's files take, without `pinned_bytes`."""
 
     def free_bytes(self) -> int:
         """Return the bytes free on the store's file system for this process."""

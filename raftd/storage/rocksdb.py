@@ -49,7 +49,6 @@ from raftd.storage.growth import SIDE_GROWTH
 from raftd.storage.host_faults import HostFault, explain, host_fault
 from raftd.storage.incomplete import SIDE_INCOMPLETE, TERM_UNKNOWN
 from raftd.storage.kvstore import (
-    PINNED_SHARE_MAX,
     Batch,
     ColumnFamily,
     CorruptionError,
@@ -62,7 +61,8 @@ from raftd.storage.kvstore import (
 )
 from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
-from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions, sizes_for
+from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions, pinned_in, sizes_for
+from raftd.storage.scan_guard import PINNED_SHARE_MAX
 from raftd.storage.sync_mark import SyncMark, read_sync_mark
 from raftwire._folders import sync_dir, sync_parents
 
@@ -387,7 +387,7 @@ class RocksStore:
             ranges.extend(product(ColumnFamily, pairwise([None, *bounds, None])))
         while ranges:
             family, (start, end) = ranges[0]
-            if self._disk_budget.pinned(family) > self.free_bytes() * PINNED_SHARE_MAX:
+            if pinned_in(self._tables[family]) > self.free_bytes() * PINNED_SHARE_MAX:
                 return False
             self.compact(family, start, end)
             ranges.popleft()
@@ -457,8 +457,7 @@ class RocksStore:
 
     def pinned_bytes(self) -> int:
         """Return the bytes of the replaced tables that open scans keep on the disk."""
-        self._check_open()
-        return sum(map(self._disk_budget.pinned, ColumnFamily))
+        return sum(map(pinned_in, self._tables))
 
     def disk_usage(self) -> int:
         """Return the bytes allocated to the database; snapshots and saved states do not count.
@@ -470,7 +469,8 @@ class RocksStore:
         def give_up(error: OSError) -> None:
             raise error
 
-        total = 0
+        # Otherwise a client that only reads could exceed the quota, which drops the history.
+        total = -self.pinned_bytes()
         try:
             for folder, _, names in os.walk(self._db_path, onerror=give_up):
                 for name in names:
@@ -479,8 +479,8 @@ class RocksStore:
                         total += os.lstat(os.path.join(folder, name)).st_blocks * 512
         except OSError:
             return self._usage
-        self._usage = total
-        return total
+        self._usage = max(0, total)
+        return self._usage
 
     def free_bytes(self) -> int:
         """Return the bytes an unprivileged process may still write to this file system.

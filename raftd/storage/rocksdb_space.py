@@ -41,6 +41,13 @@ def had_small_compactions(db_path: Path) -> bool:
         return False  # The database opens without this file.
 
 
+def pinned_in(table: rocksdict.Rdict) -> int:
+    """Return the bytes of a family's replaced tables that open scans keep on the disk."""
+    size = table.property_int_value
+    total, live = size("rocksdb.total-sst-files-size"), size("rocksdb.live-sst-files-size")
+    return max(0, (total or 0) - (live or 0))
+
+
 class DiskBudget:
     """The sizes of the compactions of one open database; ``tables`` is indexed by column family."""
 
@@ -64,12 +71,6 @@ class DiskBudget:
         for family in _FAMILIES:
             if free < LOW_SPACE_BYTES and not self._is_small[family]:
                 self._set(family, is_small=True)
-
-    def pinned(self, family: ColumnFamily) -> int:
-        """Return the bytes of the replaced tables that open scans keep on the disk."""
-        size = self._tables[family].property_int_value
-        total, live = size("rocksdb.total-sst-files-size"), size("rocksdb.live-sst-files-size")
-        return max(0, (total or 0) - (live or 0))
 
     def backlog(self) -> int:
         """Return by how many bytes the next compaction exceeds a small one."""

@@ -81,7 +81,7 @@ _HELP: Final = {
     "raftd_snapshot_index": "Last entry in the newest snapshot.",
     "raftd_snapshot_bytes": "Size of the newest snapshot.",
     "raftd_snapshot_age_seconds": "Age of the newest snapshot.",
-    "raftd_storage_bytes": "Size of the database as --quota counts it, without snapshots.",
+    "raftd_storage_bytes": "Size of the database on disk, without snapshots and saved states.",
     "raftd_storage_free_bytes": "Free space on the file system of the data directory.",
     "raftd_storage_quota_bytes": "The limit --quota; 0: none.",
     "raftd_storage_full": "Whether this node has no free space for writes.",

@@ -1,4 +1,4 @@
-"""A long read keeps replaced tables on the disk. They neither fill it nor count as data."""
+"""A long scan keeps replaced tables on the disk. They neither fill it nor count as data."""
 
 import asyncio
 import os
@@ -6,9 +6,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from raftd.etcd import keys
+from raftd.snapshot.format import StreamWriter
 from raftd.state_machine.kv import paging
+from raftd.storage import scan_guard
 from raftd.storage.kvstore import ColumnFamily
+from raftwire import AdminError
 from raftwire.limits import KIB, MIB
 from tests.etcd.in_process import node_in_this_loop
 from tests.etcd.servers import b64
@@ -44,7 +46,7 @@ async def pinning_read(folder, monkeypatch, read):
         return (yield from select(*arguments, **options))
 
     monkeypatch.setattr(paging, "select", slow_select)
-    monkeypatch.setattr(keys, "_SPACE_CHECK_SECONDS", 0)
+    monkeypatch.setattr(scan_guard, "_CHECK_SECONDS", 0)
     async with node_in_this_loop(folder, min_free_disk="0") as port:
         await write_tables(port)
         _, answer = port.begin(*READS[read])
@@ -72,11 +74,34 @@ def test_a_read_ends_if_the_disk_needs_its_tables(tmp_path, monkeypatch, read, f
 def test_its_tables_do_not_count_towards_the_quota(tmp_path, monkeypatch):
     async def run():
         async with pinning_read(tmp_path, monkeypatch, "count") as (member, answer, may_go_on):
-            usage = member.store.kv.disk_usage()
-            member.store.kv.disk_usage = lambda: usage
             member.quota.update()
-            assert member.quota.used <= usage - MIB
+            files = (member.store.kv.data_dir / "db").iterdir()
+            assert member.quota.used <= sum(file.stat().st_blocks * 512 for file in files) - MIB
             may_go_on.set()
             assert (await answer).status == 200
+
+    asyncio.run(run())
+
+
+def test_a_snapshot_ends_if_the_disk_needs_its_tables(tmp_path, monkeypatch):
+    async def run():
+        has_begun = asyncio.Event()
+        monkeypatch.setattr(scan_guard, "_CHECK_SECONDS", 0)
+        async with node_in_this_loop(tmp_path, min_free_disk="0") as port:
+            await write_tables(port)
+            disk, step = port.backend.member.store.kv, StreamWriter.step
+
+            def slow_step(writer):
+                has_begun.set()
+                return disk.free_bytes() > 9 * MIB or step(writer)
+
+            monkeypatch.setattr(StreamWriter, "step", slow_step)
+            snapshot = asyncio.create_task(port.backend.member.snapshots.fresh())
+            await has_begun.wait()
+            await write_tables(port)
+            disk.free_bytes = lambda: 9 * MIB
+            with pytest.raises(AdminError, match="the disk is nearly full"):
+                await snapshot
+            wait_for("the end of the compactions", lambda: not disk.pinned_bytes())
 
     asyncio.run(run())

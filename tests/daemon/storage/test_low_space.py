@@ -131,9 +131,7 @@ def test_writes_are_refused_while_a_backlog_needs_the_free_space(tmp_path):
 @pytest.mark.parametrize(("quota", "spared_mib"), [(0, 7), (32 * MIB, 1)])
 def test_some_log_is_spared_until_writes_are_refused(quota, spared_mib):
     node, attempts = Mock(config=Mock(quota=quota, min_free_disk=64 * MIB)), []
-    disk = Mock(
-        disk_usage=lambda: MIB, compaction_backlog=int, pinned_bytes=int, worth_reclaiming=False
-    )
+    disk = Mock(disk_usage=lambda: MIB, compaction_backlog=int, worth_reclaiming=False)
     replica = Mock(store=Mock(kv=disk), bytes_written=0)
     subject = Quota(node, replica, Mock(make_room=attempts.append), Mock())
     for now in range(60):

@@ -117,7 +117,7 @@ def test_warnings_are_logged_at_a_limited_rate() -> None:
 
 
 def test_a_full_disk_refuses_writes_until_enough_space_is_free() -> None:
-    disk = MagicMock(compaction_backlog=int, pinned_bytes=int)
+    disk = MagicMock(compaction_backlog=lambda: 0)
     log = Lines()
     flags = {"node_id": "1", "peers": "1=127.0.0.1:1", "quota": "1000", "min_free_disk": "100"}
     node, writer = MagicMock(config=load(flags, {}), log=log), MagicMock(bytes_written=0)
