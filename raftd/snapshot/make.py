@@ -81,10 +81,14 @@ class SnapshotWriter(PartialFile):
         self._view.close()
         return self.complete_as(self._content.sha256, self._header)
 
-    def abort(self) -> None:
-        """Delete the unfinished file."""
+    def end_scan(self) -> None:
+        """Release the store's tables, also during ``settle``. Only `abort` may follow."""
         self._content.close()
         self._view.close()
+
+    def abort(self) -> None:
+        """Delete the unfinished file."""
+        self.end_scan()
         super().abort()
 
 
@@ -242,8 +246,13 @@ class SnapshotMaker:
         writer = SnapshotWriter(self._files.directory, self._store, self._applier, now_ms())
         guard = ScanGuard(self._store.kv, self._config.min_free_disk, self._node.loop.time)
 
+        async def watch_space() -> None:
+            await guard.until_must_end()
+            writer.end_scan()  # At once: the next step may be waiting for a slow disk.
+
         def step() -> bool:
-            if guard.must_end():
+            if watcher.done():
+                watcher.result()
                 raise OSError("the disk is nearly full, and the snapshot kept old tables on it")
             return writer.step()
 
@@ -253,10 +262,13 @@ class SnapshotMaker:
             self._written = writer.stream.tell() + SETTLE_BYTES
             self._require_space(0, margin=SETTLE_BYTES)
 
+        watcher = asyncio.create_task(watch_space())
         try:
             await self._threads.in_steps(step, writer.stream, settle)
+            watcher.cancel()
             file = await self._threads.run(writer.finish)
         except BaseException:
+            watcher.cancel()
             writer.abort()
             raise
         self._files.keep = self._config.snapshot_keep

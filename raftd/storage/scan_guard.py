@@ -3,6 +3,7 @@
 RocksDB deletes the input of a compaction only when no earlier scan is open.
 """
 
+import asyncio
 from collections.abc import Callable
 from typing import Final
 
@@ -34,6 +35,16 @@ class ScanGuard:
         if (now := self._clock()) < self._checked_at + _CHECK_SECONDS:
             return False
         self._checked_at = now
+        return self._needs_space()
+
+    async def until_must_end(self) -> None:
+        """Return when the scan must end; for one that also waits between its steps."""
+        while True:
+            await asyncio.sleep(_CHECK_SECONDS)
+            if self._needs_space():
+                return
+
+    def _needs_space(self) -> bool:
         if not (pinned := self._store.pinned_bytes()):
             return False
         free = self._store.free_bytes() - self._store.compaction_backlog()

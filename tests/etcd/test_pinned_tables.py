@@ -2,11 +2,12 @@
 
 import asyncio
 import os
+import threading
 from contextlib import asynccontextmanager
 
 import pytest
 
-from raftd.snapshot.format import StreamWriter
+from raftd.snapshot.make import SnapshotWriter
 from raftd.state_machine.kv import paging
 from raftd.storage import scan_guard
 from raftd.storage.kvstore import ColumnFamily
@@ -83,25 +84,27 @@ def test_its_tables_do_not_count_towards_the_quota(tmp_path, monkeypatch):
     asyncio.run(run())
 
 
-def test_a_snapshot_ends_if_the_disk_needs_its_tables(tmp_path, monkeypatch):
+def test_a_snapshot_releases_its_tables_even_while_it_waits_for_the_disk(tmp_path, monkeypatch):
+    is_syncing, has_synced = threading.Event(), threading.Event()
+
+    def slow_settle(_writer):
+        is_syncing.set()
+        has_synced.wait(100)
+
     async def run():
-        has_begun = asyncio.Event()
-        monkeypatch.setattr(scan_guard, "_CHECK_SECONDS", 0)
         async with node_in_this_loop(tmp_path, min_free_disk="0") as port:
             await write_tables(port)
-            disk, step = port.backend.member.store.kv, StreamWriter.step
-
-            def slow_step(writer):
-                has_begun.set()
-                return disk.free_bytes() > 9 * MIB or step(writer)
-
-            monkeypatch.setattr(StreamWriter, "step", slow_step)
+            disk = port.backend.member.store.kv
             snapshot = asyncio.create_task(port.backend.member.snapshots.fresh())
-            await has_begun.wait()
+            assert await asyncio.to_thread(is_syncing.wait, 100)
             await write_tables(port)
+            assert disk.pinned_bytes() >= MIB
             disk.free_bytes = lambda: 9 * MIB
+            await asyncio.to_thread(wait_for, "free tables", lambda: not disk.pinned_bytes())
+            has_synced.set()
             with pytest.raises(AdminError, match="the disk is nearly full"):
                 await snapshot
-            wait_for("the end of the compactions", lambda: not disk.pinned_bytes())
 
+    monkeypatch.setattr(SnapshotWriter, "settle", slow_settle)
+    monkeypatch.setattr("raftd.snapshot..py.SETTLE_BYTES", 1)
     asyncio.run(run())

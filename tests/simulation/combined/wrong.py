@@ -152,9 +152,6 @@ class Containment:
         # As of now: one that has failed since the last look commits no write.
         running = self._run.responsive(self._contradicting(sender.id) - {receiver.id})
         others = {other for other in running if self._linked((sender.id, other))}
-        # Nor does one that lacks entries which the sender has compacted.
-        compacted, nodes = sender.store.first_index() - 1, self._world.nodes
-        others = {other for other in others if nodes[other].raft.raft_log.last_index() >= compacted}
         quorums = self._world.checker.conf.quorums()
         overwrites = is_wrong and receiver.applied
         if others and overwrites and has_majority(quorums, {sender.id, *others}):
