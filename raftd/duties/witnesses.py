@@ -15,6 +15,7 @@ the state that it was made with; only a dispute lasts until the two members agre
 confirms this one.
 """
 
+import math
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -104,7 +105,8 @@ class Witnesses:
         self._others_index = 0
         self._asking = False
         self._may_ask_at = 0.0
-        self._handover = _Handover({}, 0, 0.0)
+        # The last handover, and the last one for which a needed snapshot has waited.
+        self._handover = self._awaited_handover = _Handover({}, 0, -math.inf)
         node.cluster.comparisons = self
         node.set_outvoted(self.standing.outvoted_at)
 
@@ -409,16 +411,33 @@ class Witnesses:
             return False
         if not self.is_compared(index, but=to):
             # A member that is ahead can compare only after a commit, which may need this snapshot.
-            return self._quorum_needs(to)
+            return self._is_last_resort(to)
         if not self.differing():
             return True
         if not receiver.digests:
-            return self._quorum_needs(to)  # Only its first report tells whether it is new.
+            return self._is_last_resort(to)  # Only its first report tells whether it is new.
         # This may be the wrong side of the dispute. A new node loses nothing by taking it.
-        if not receiver.applied or self._quorum_needs(to):
+        if not receiver.applied or self._is_last_resort(to):
             return True
         self._let_opponent_lead()
         return False
+
+    def _is_last_resort(self, to: int) -> bool:
+        """Return whether only a snapshot for ``to`` can restore the quorum.
+
+        In a dispute the other side leads first, since it may still have the log. If it hands back,
+        or does not take over in time, the snapshot is sent.
+        """
+        if not self._quorum_needs(to):
+            return False
+        node = self._node
+        now, timeout = node.loop.time(), node.election_timeout
+        has_tried = now < self._awaited_handover.at + _HANDOVER_ELECTIONS * timeout
+        if self.differing() and not (has_tried or self._sends_snapshot()):
+            self._let_opponent_lead(again=True)
+            self._awaited_handover = self._handover
+        awaited = self._awaited_handover
+        return awaited.term != node.raft.term or now >= awaited.at + timeout
 
     def _sends_snapshot(self) -> bool:
         members = self._node.raft.prs.progress.values()

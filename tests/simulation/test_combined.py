@@ -462,6 +462,26 @@ def test_a_leader_in_a_dispute_lets_the_member_lead_that_can_bring_up_a_witness(
     assert not nodes[3].wrong_since()
 
 
+@pytest.mark.parametrize("opponent", ["has the log", "lacks it", "does not take over"])
+def test_the_other_side_leads_before_a_disputed_snapshot_restores_the_quorum(cluster, opponent):
+    run = cluster(voters=5)
+    world, nodes = run.world, run.world.nodes
+    run.kill(3)
+    run.kill(4)
+    nodes[1].mistakes = 1
+    run.serves(1000.0)
+    assert run.wait(5000.0, lambda: nodes[1].witnesses.differing() == [2, 5])
+    for node_id in (1, 2) if opponent == "lacks it" else (1,):
+        world.operate(node_id, "compact", 0)
+    if opponent == "does not take over":
+        nodes[1].consensus.hand_over = lambda target: None
+    run.kill(5)
+    committed = world.checker.committed
+    world.start(3)
+    assert run.wait(3 * run.election_ms, lambda: nodes[3].applied >= committed)
+    assert bool(nodes[3].witnesses.standing.copied_at) == (opponent != "has the log")
+
+
 def test_an_abort_without_a_leader_is_not_refused_on_one_members_word(cluster):
     run = cluster(2, delay_ms=10.0)
     nodes = run.world.nodes
