@@ -15,8 +15,7 @@ the state that it was made with; only a dispute lasts until the two members agre
 confirms this one.
 """
 
-import math
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Set
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -62,6 +61,7 @@ class _Witness:
     is_disputed: bool = False  # It reports a dispute, so no majority has its present state.
     still_stores: bool = False  # Its refusal of writes does not keep it from storing entries.
     state_id: int = 0
+    first_index: int = 0  # Of its log; 0: not reported.
     digests: Mapping[int, bytes] = field(default_factory=dict)  # Of its last report, by index.
 
     def contradicts(self, other: "_Witness") -> bool:
@@ -79,6 +79,10 @@ class _Witness:
         if self.is_wrong or self.outvoted_at:
             self.differs_at = 0
         self.state_id, self.agreed, self.contradicts_at, self.is_wrong = state_id, 0, 0, False
+
+
+def _has_majority(voters: Set[int], members: Set[int]) -> bool:
+    return len(voters & members) >= majority(len(voters))
 
 
 class Witnesses:
@@ -105,8 +109,9 @@ class Witnesses:
         self._others_index = 0
         self._asking = False
         self._may_ask_at = 0.0
-        # The last handover, and the last one for which a needed snapshot has waited.
-        self._handover = self._awaited_handover = _Handover({}, 0, -math.inf)
+        self._handover = _Handover({}, 0, 0.0)
+        # The commit index at which a needed snapshot was last withheld, and until when.
+        self._withheld_at, self._withheld_until = -1, 0.0
         node.cluster.comparisons = self
         node.set_outvoted(self.standing.outvoted_at)
 
@@ -123,6 +128,7 @@ class Witnesses:
             outvoted_at=standing.outvoted_at,
             wants_reply=self._asking,
             state_id=self._state_id,
+            first_index=self._store.first_index() if standing.disputes else 0,
         )
         for member, index in standing.disputes.items():
             testimony.disputes.add(member=member, index=index)
@@ -153,6 +159,7 @@ class Witnesses:
         )
         witness.confirmed, witness.outvoted_at = testimony.confirmed, testimony.outvoted_at
         witness.is_disputed, witness.still_stores = bool(testimony.disputes), report.still_stores
+        witness.first_index = testimony.first_index
         digests = {one.index: one.digest for one in testimony.digests[:3]}
         witness.digests = digests | {report.applied: report.digest}
         differed_at = witness.differs_at
@@ -411,39 +418,67 @@ class Witnesses:
             return False
         if not self.is_compared(index, but=to):
             # A member that is ahead can compare only after a commit, which may need this snapshot.
-            return self._is_last_resort(to)
+            return self._quorum_needs(to) and self._is_last_resort(to)
         if not self.differing():
             return True
         if not receiver.digests:
-            return self._is_last_resort(to)  # Only its first report tells whether it is new.
+            # Only its first report tells whether it is new.
+            return self._quorum_needs(to) and self._is_last_resort(to)
         # This may be the wrong side of the dispute. A new node loses nothing by taking it.
-        if not receiver.applied or self._is_last_resort(to):
+        if not receiver.applied:
             return True
+        if self._quorum_needs(to):
+            return self._is_last_resort(to)
         self._let_opponent_lead()
         return False
 
     def _is_last_resort(self, to: int) -> bool:
-        """Return whether only a snapshot for ``to`` can restore the quorum.
+        """Return whether a voter that the quorum needs may get a state that could be disputed.
 
-        In a dispute the other side leads first, since it may still have the log. If it hands back,
-        or does not take over in time, the snapshot is sent.
+        An opponent that can restore the quorum from its log leads instead. Writes wait for that
+        for one election timeout, and only once, so that no handovers can undo each other for ever.
         """
-        if not self._quorum_needs(to):
-            return False
-        node = self._node
-        now, timeout = node.loop.time(), node.election_timeout
-        has_tried = now < self._awaited_handover.at + _HANDOVER_ELECTIONS * timeout
-        if self.differing() and not (has_tried or self._sends_snapshot()):
-            self._let_opponent_lead(again=True)
-            self._awaited_handover = self._handover
-        awaited = self._awaited_handover
-        return awaited.term != node.raft.term or now >= awaited.at + timeout
+        if not (opponents := self.differing()):
+            return True
+        node, facts = self._node, self._node.cluster.facts()
+        voter_sets = [voters for voters in facts.voter_sets if to in voters]
+        connected = frozenset().union(*facts.voter_sets).difference(facts.missing)
+        if not any(_has_majority(voters, connected) for voters in voter_sets):
+            return False  # It would not help yet, and the next voter to return may have the log.
+        with_log = [
+            other
+            for other in connected.intersection(opponents).difference(facts.refusals)
+            if all(_has_majority(one, self._served_by(other, connected)) for one in voter_sets)
+        ]
+        if not with_log or self._sends_snapshot():
+            return True
+        now, committed = node.loop.time(), node.raft.raft_log.committed
+        if committed != self._withheld_at:
+            self._withheld_at, self._withheld_until = committed, now + node.election_timeout
+        if now >= self._withheld_until:
+            return True
+        known = [other for other in with_log if self._witnesses[other].first_index]
+        self._let_opponent_lead(again=True, among=known)
+        return False
+
+    def _served_by(self, leader: int, members: Set[int]) -> set[int]:
+        """Return the ``members`` that could follow another leader without a snapshot."""
+        first, progress = self._witnesses[leader].first_index, self._node.raft.prs.progress
+
+        def needs(member: int) -> int:
+            one = self._witnesses.get(member, _Witness())
+            next_index = progress[member].next_idx  # While it is probed, this is only a guess.
+            return max(one.applied, progress[member].matched) + 1 if one.digests else next_index
+
+        return {k for k in members if k in (leader, self._node.id) or needs(k) >= first}
 
     def _sends_snapshot(self) -> bool:
         members = self._node.raft.prs.progress.values()
         return any(one.state is ProgressState.Snapshot for one in members)
 
-    def _let_opponent_lead(self, *, again: bool = False) -> None:
+    def _let_opponent_lead(
+        self, *, again: bool = False, among: Collection[int] | None = None
+    ) -> None:
         """Hand over, once in a dispute: the other side may have the log that a witness needs.
 
         With ``again`` also after that, because this leader cannot restore the quorum.
@@ -455,7 +490,7 @@ class Witnesses:
         if disputes == last.disputes and not ((has_failed or again) and now >= last.at + pause):
             return
         facts = node.cluster.facts()
-        able = disputes.keys() - {*facts.lagging, *facts.refusals}
+        able = {*(disputes if among is None else among)} - {*facts.lagging, *facts.refusals}
         if not node.raft.lead_transferee and (target := node.cluster.best_successor(able)):
             self._handover = _Handover(disputes, term, now)
             node.log.warning("handing leadership over", to=target, reason="the data differs")

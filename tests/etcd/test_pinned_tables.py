@@ -106,5 +106,5 @@ def test_a_snapshot_releases_its_tables_even_while_it_waits_for_the_disk(tmp_pat
                 await snapshot
 
     monkeypatch.setattr(SnapshotWriter, "settle", slow_settle)
-    monkeypatch.setattr("raftd.snapshot..py.SETTLE_BYTES", 1)
+    monkeypatch.setattr("raftd.consensus.flush.SETTLE_BYTES", 1)
     asyncio.run(run())

@@ -152,6 +152,11 @@ class Containment:
         # As of now: one that has failed since the last look commits no write.
         running = self._run.responsive(self._contradicting(sender.id) - {receiver.id})
         others = {other for other in running if self._linked((sender.id, other))}
+        # Nor does one whose next entry neither the sender nor a possible successor has.
+        logs = {one: self._world.nodes[one].raft.raft_log for one in {sender.id, *others}}
+        in_sync = (log for log in logs.values() if log.last_index() >= logs[sender.id].committed)
+        first = min(log.first_index() for log in in_sync)
+        others = {other for other in others if logs[other].last_index() + 1 >= first}
         quorums = self._world.checker.conf.quorums()
         overwrites = is_wrong and receiver.applied
         if others and overwrites and has_majority(quorums, {sender.id, *others}):
