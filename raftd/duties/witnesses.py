@@ -443,13 +443,15 @@ class Witnesses:
         node, facts = self._node, self._node.cluster.facts()
         voter_sets = [voters for voters in facts.voter_sets if to in voters]
         connected = frozenset().union(*facts.voter_sets).difference(facts.missing)
-        if not any(_has_majority(voters, connected) for voters in voter_sets):
+        if not all(_has_majority(voters, connected) for voters in node.raft.prs.quorum_rule):
             return False  # It would not help yet, and the next voter to return may have the log.
-        with_log = [
-            other
-            for other in connected.intersection(opponents).difference(facts.refusals)
-            if all(_has_majority(one, self._served_by(other, connected)) for one in voter_sets)
-        ]
+
+        def could_commit(leader: int, reached: Set[int]) -> bool:
+            served = self._served_by(leader, reached)
+            return all(_has_majority(voters, served) for voters in voter_sets)
+
+        able = connected.intersection(opponents).difference(facts.refusals)
+        with_log = [other for other in able if could_commit(other, connected)]
         if not with_log or self._sends_snapshot():
             return True
         now, committed = node.loop.time(), node.raft.raft_log.committed
@@ -457,7 +459,13 @@ class Witnesses:
             self._withheld_at, self._withheld_until = committed, now + node.election_timeout
         if now >= self._withheld_until:
             return True
-        known = [other for other in with_log if self._witnesses[other].first_index]
+        # The wait also gives an opponent time to report its log and its new links.
+        known = [
+            other
+            for other in with_log
+            if self._witnesses[other].first_index
+            and could_commit(other, connected.difference(facts.unreached.get(other, ())))
+        ]
         self._let_opponent_lead(again=True, among=known)
         return False
 
@@ -481,17 +489,23 @@ class Witnesses:
     ) -> None:
         """Hand over, once in a dispute: the other side may have the log that a witness needs.
 
-        With ``again`` also after that, because this leader cannot restore the quorum.
+        With ``again`` also after that, because this leader cannot restore the quorum. ``among``
+        names the opponents that are known to be able to.
         """
         node, disputes, last = self._node, self.standing.disputes, self._handover
         now, term = node.loop.time(), node.raft.term
+        if not (again or node.raft.committed_in_own_term()):
+            return  # This node may have been made leader because the quorum needs its log.
         has_failed = term == last.term  # While the term of an attempt lasts, nobody has taken over.
-        pause = (_HANDOVER_ELECTIONS if has_failed else 1) * node.election_timeout
+        pause = (_HANDOVER_ELECTIONS if has_failed and not among else 1) * node.election_timeout
         if disputes == last.disputes and not ((has_failed or again) and now >= last.at + pause):
             return
         facts = node.cluster.facts()
         able = {*(disputes if among is None else among)} - {*facts.lagging, *facts.refusals}
-        if not node.raft.lead_transferee and (target := node.cluster.best_successor(able)):
+        target = node.cluster.best_successor(able)
+        if among and not target:
+            target = node.cluster.best_successor(able, old=True)
+        if target and not node.raft.lead_transferee:
             self._handover = _Handover(disputes, term, now)
             node.log.warning("handing leadership over", to=target, reason="the data differs")
             node.loop.call_soon(partial(node.hand_over, target))  # The core is calling.

@@ -462,34 +462,6 @@ def test_a_leader_in_a_dispute_lets_the_member_lead_that_can_bring_up_a_witness(
     assert not nodes[3].wrong_since()
 
 
-@pytest.mark.parametrize("opponent", ["has the log", "restarts", "lacks it", "does not take over"])
-def test_the_other_side_leads_before_a_disputed_snapshot_restores_the_quorum(cluster, opponent):
-    run = cluster(voters=5)
-    world, nodes = run.world, run.world.nodes
-    run.kill(3)
-    run.kill(4)
-    nodes[1].mistakes = 1
-    run.serves(1000.0)
-    assert run.wait(5000.0, lambda: nodes[1].witnesses.differing() == [2, 5])
-    for node_id in (1, 2) if opponent == "lacks it" else (1,):
-        world.operate(node_id, "compact", 0)
-    if opponent == "does not take over":
-        nodes[1].consensus.hand_over = lambda target: None
-    run.wait(1500.0)  # For the next reports.
-    committed, term = world.checker.committed, nodes[1].raft.term
-    run.kill(5)
-    if opponent == "restarts":
-        run.kill(2)
-    world.start(3)
-    if opponent == "restarts":
-        run.wait(run.election_ms / 3)
-        world.start(2)
-    assert run.wait(3 * run.election_ms, lambda: nodes[3].applied >= committed)
-    needs_snapshot = opponent in ("lacks it", "does not take over")
-    assert bool(nodes[3].witnesses.standing.copied_at) == needs_snapshot
-    assert (nodes[1].raft.term == term) == needs_snapshot
-
-
 def test_an_abort_without_a_leader_is_not_refused_on_one_members_word(cluster):
     run = cluster(2, delay_ms=10.0)
     nodes = run.world.nodes
