@@ -51,7 +51,8 @@ def test_otherwise_the_leader_stays_and_sends_its_snapshot(cluster, opponent):
     leader = run.world.nodes[1]
     term = leader.raft.term
     if opponent == "lacks the link":
-        run.cut |= apart([2], [3])
+        run.sever(apart([2], [3]))
+        run.wait(run.election_ms)
     elif opponent == "does not take over":
         leader.consensus.hand_over = lambda target: None
     run.kill(5)
