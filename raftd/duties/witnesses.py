@@ -15,7 +15,7 @@ the state that it was made with; only a dispute lasts until the two members agre
 confirms this one.
 """
 
-from collections.abc import Callable, Collection, Mapping, Set
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -61,7 +61,6 @@ class _Witness:
     is_disputed: bool = False  # It reports a dispute, so no majority has its present state.
     still_stores: bool = False  # Its refusal of writes does not keep it from storing entries.
     state_id: int = 0
-    first_index: int = 0  # Of its log; 0: not reported.
     digests: Mapping[int, bytes] = field(default_factory=dict)  # Of its last report, by index.
 
     def contradicts(self, other: "_Witness") -> bool:
@@ -79,10 +78,6 @@ class _Witness:
         if self.is_wrong or self.outvoted_at:
             self.differs_at = 0
         self.state_id, self.agreed, self.contradicts_at, self.is_wrong = state_id, 0, 0, False
-
-
-def _has_majority(voters: Set[int], members: Set[int]) -> bool:
-    return len(voters & members) >= majority(len(voters))
 
 
 class Witnesses:
@@ -110,8 +105,6 @@ class Witnesses:
         self._asking = False
         self._may_ask_at = 0.0
         self._handover = _Handover({}, 0, 0.0)
-        # The commit index at which a needed snapshot was last withheld, and until when.
-        self._withheld_at, self._withheld_until = -1, 0.0
         node.cluster.comparisons = self
         node.set_outvoted(self.standing.outvoted_at)
 
@@ -128,7 +121,6 @@ class Witnesses:
             outvoted_at=standing.outvoted_at,
             wants_reply=self._asking,
             state_id=self._state_id,
-            first_index=self._store.first_index() if standing.disputes else 0,
         )
         for member, index in standing.disputes.items():
             testimony.disputes.add(member=member, index=index)
@@ -159,7 +151,6 @@ class Witnesses:
         )
         witness.confirmed, witness.outvoted_at = testimony.confirmed, testimony.outvoted_at
         witness.is_disputed, witness.still_stores = bool(testimony.disputes), report.still_stores
-        witness.first_index = testimony.first_index
         digests = {one.index: one.digest for one in testimony.digests[:3]}
         witness.digests = digests | {report.applied: report.digest}
         differed_at = witness.differs_at
@@ -418,94 +409,35 @@ class Witnesses:
             return False
         if not self.is_compared(index, but=to):
             # A member that is ahead can compare only after a commit, which may need this snapshot.
-            return self._quorum_needs(to) and self._is_last_resort(to)
+            return self._quorum_needs(to)
         if not self.differing():
             return True
         if not receiver.digests:
-            # Only its first report tells whether it is new.
-            return self._quorum_needs(to) and self._is_last_resort(to)
+            return self._quorum_needs(to)  # Only its first report tells whether it is new.
         # This may be the wrong side of the dispute. A new node loses nothing by taking it.
-        if not receiver.applied:
+        if not receiver.applied or self._quorum_needs(to):
             return True
-        if self._quorum_needs(to):
-            return self._is_last_resort(to)
         self._let_opponent_lead()
         return False
-
-    def _is_last_resort(self, to: int) -> bool:
-        """Return whether a voter that the quorum needs may get a state that could be disputed.
-
-        An opponent that can restore the quorum from its log leads instead. Writes wait for that
-        for one election timeout, and only once, so that no handovers can undo each other for ever.
-        """
-        if not (opponents := self.differing()):
-            return True
-        node, facts = self._node, self._node.cluster.facts()
-        voter_sets = [voters for voters in facts.voter_sets if to in voters]
-        connected = frozenset().union(*facts.voter_sets).difference(facts.missing)
-        if not all(_has_majority(voters, connected) for voters in node.raft.prs.quorum_rule):
-            return False  # It would not help yet, and the next voter to return may have the log.
-
-        def could_commit(leader: int, reached: Set[int]) -> bool:
-            served = self._served_by(leader, reached)
-            return all(_has_majority(voters, served) for voters in voter_sets)
-
-        able = connected.intersection(opponents).difference(facts.refusals)
-        with_log = [other for other in able if could_commit(other, connected)]
-        if not with_log or self._sends_snapshot():
-            return True
-        now, committed = node.loop.time(), node.raft.raft_log.committed
-        if committed != self._withheld_at:
-            self._withheld_at, self._withheld_until = committed, now + node.election_timeout
-        if now >= self._withheld_until:
-            return True
-        # The wait also gives an opponent time to report its log and its new links.
-        known = [
-            other
-            for other in with_log
-            if self._witnesses[other].first_index
-            and could_commit(other, connected.difference(facts.unreached.get(other, ())))
-        ]
-        self._let_opponent_lead(again=True, among=known)
-        return False
-
-    def _served_by(self, leader: int, members: Set[int]) -> set[int]:
-        """Return the ``members`` that could follow another leader without a snapshot."""
-        first, progress = self._witnesses[leader].first_index, self._node.raft.prs.progress
-
-        def needs(member: int) -> int:
-            one = self._witnesses.get(member, _Witness())
-            next_index = progress[member].next_idx  # While it is probed, this is only a guess.
-            return max(one.applied, progress[member].matched) + 1 if one.digests else next_index
-
-        return {k for k in members if k in (leader, self._node.id) or needs(k) >= first}
 
     def _sends_snapshot(self) -> bool:
         members = self._node.raft.prs.progress.values()
         return any(one.state is ProgressState.Snapshot for one in members)
 
-    def _let_opponent_lead(
-        self, *, again: bool = False, among: Collection[int] | None = None
-    ) -> None:
+    def _let_opponent_lead(self, *, again: bool = False) -> None:
         """Hand over, once in a dispute: the other side may have the log that a witness needs.
 
-        With ``again`` also after that, because this leader cannot restore the quorum. ``among``
-        names the opponents that are known to be able to.
+        With ``again`` also after that, because this leader cannot restore the quorum.
         """
         node, disputes, last = self._node, self.standing.disputes, self._handover
         now, term = node.loop.time(), node.raft.term
-        if not (again or node.raft.committed_in_own_term()):
-            return  # This node may have been made leader because the quorum needs its log.
         has_failed = term == last.term  # While the term of an attempt lasts, nobody has taken over.
-        pause = (_HANDOVER_ELECTIONS if has_failed and not among else 1) * node.election_timeout
+        pause = (_HANDOVER_ELECTIONS if has_failed else 1) * node.election_timeout
         if disputes == last.disputes and not ((has_failed or again) and now >= last.at + pause):
             return
         facts = node.cluster.facts()
-        able = {*(disputes if among is None else among)} - {*facts.lagging, *facts.refusals}
-        target = node.cluster.best_successor(able)
-        if among and not target:
-            target = node.cluster.best_successor(able, old=True)
-        if target and not node.raft.lead_transferee:
+        able = disputes.keys() - {*facts.lagging, *facts.refusals}
+        if not node.raft.lead_transferee and (target := node.cluster.best_successor(able)):
             self._handover = _Handover(disputes, term, now)
             node.log.warning("handing leadership over", to=target, reason="the data differs")
             node.loop.call_soon(partial(node.hand_over, target))  # The core is calling.

@@ -278,7 +278,7 @@ class Condition(_message.Message):
     def __init__(self, refusal: _Optional[str] = ..., advice: _Optional[str] = ..., now_ms: _Optional[int] = ..., applied: _Optional[int] = ..., digest: _Optional[bytes] = ..., sent_us: _Optional[int] = ..., echo_us: _Optional[int] = ..., reaches: _Optional[_Iterable[int]] = ..., stalled_index: _Optional[int] = ..., roll_call: _Optional[_Union[RollCall, _Mapping]] = ..., present: _Optional[_Iterable[int]] = ..., sightings: _Optional[_Iterable[_Union[Sighting, _Mapping]]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ..., still_stores: _Optional[bool] = ...) -> None: ...
 
 class Testimony(_message.Message):
-    __slots__ = ("digests", "sources", "confirmed", "outvoted_at", "wants_reply", "state_id", "disputes", "first_index")
+    __slots__ = ("digests", "sources", "confirmed", "outvoted_at", "wants_reply", "state_id", "disputes")
     DIGESTS_FIELD_NUMBER: _ClassVar[int]
     SOURCES_FIELD_NUMBER: _ClassVar[int]
     CONFIRMED_FIELD_NUMBER: _ClassVar[int]
@@ -286,7 +286,6 @@ class Testimony(_message.Message):
     WANTS_REPLY_FIELD_NUMBER: _ClassVar[int]
     STATE_ID_FIELD_NUMBER: _ClassVar[int]
     DISPUTES_FIELD_NUMBER: _ClassVar[int]
-    FIRST_INDEX_FIELD_NUMBER: _ClassVar[int]
     digests: _containers.RepeatedCompositeFieldContainer[Digest]
     sources: _containers.RepeatedScalarFieldContainer[int]
     confirmed: int
@@ -294,8 +293,7 @@ class Testimony(_message.Message):
     wants_reply: bool
     state_id: int
     disputes: _containers.RepeatedCompositeFieldContainer[Dispute]
-    first_index: int
-    def __init__(self, digests: _Optional[_Iterable[_Union[Digest, _Mapping]]] = ..., sources: _Optional[_Iterable[int]] = ..., confirmed: _Optional[int] = ..., outvoted_at: _Optional[int] = ..., wants_reply: _Optional[bool] = ..., state_id: _Optional[int] = ..., disputes: _Optional[_Iterable[_Union[Dispute, _Mapping]]] = ..., first_index: _Optional[int] = ...) -> None: ...
+    def __init__(self, digests: _Optional[_Iterable[_Union[Digest, _Mapping]]] = ..., sources: _Optional[_Iterable[int]] = ..., confirmed: _Optional[int] = ..., outvoted_at: _Optional[int] = ..., wants_reply: _Optional[bool] = ..., state_id: _Optional[int] = ..., disputes: _Optional[_Iterable[_Union[Dispute, _Mapping]]] = ...) -> None: ...
 
 class Dispute(_message.Message):
     __slots__ = ("member", "index")
