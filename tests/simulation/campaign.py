@@ -21,6 +21,8 @@ from tests.simulation.recordings import Recording
 
 CHUNK = 10
 """The number of seeds in one task for a process."""
+SUITE_START = int(os.environ.get("START", "20270103000"))
+"""The first seed of `make test`. It is fixed, so that a commit has the same result every day."""
 
 
 @dataclass(slots=True)

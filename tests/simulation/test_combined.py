@@ -1,9 +1,6 @@
-"""New seeds of the combined generator, and cases in which two mechanisms meet."""
+"""Seeds of the combined generator, and cases in which two mechanisms meet."""
 
 from __future__ import annotations
-
-import datetime
-import os
 
 import pytest
 
@@ -15,21 +12,20 @@ from tests.harness.cluster import Op
 from tests.harness.disk import KEEP_ALL
 from tests.mutation.planted.all_mutants import MUTANTS
 from tests.mutation.planted.hunting import hunt
-from tests.simulation.campaign import run_some
+from tests.simulation.campaign import SUITE_START, run_some
 from tests.simulation.combined.hosts import cut_power
 from tests.simulation.combined.node import ELECTION_TICKS
 from tests.simulation.combined.run import CombinedRun
 from tests.simulation.engine.swarm import MECHANISMS, draw
 from tests.simulation.operating.commands import ask
 
-START = int(os.environ.get("START", datetime.date.today().strftime("%Y%m%d000")))  # noqa: DTZ011  # Any day will do.
 OLD, NEW = (1, 2, 3), (4, 5, 6)
 MOVE = {"voters": NEW, "addrs": {node_id: f"host{node_id}" for node_id in NEW}}
 REPLACE = {"kind": Change.REPLACE, "id": 3, "new_id": 4, "addr": "host4"}
 
 
-def test_new_seeds_violate_nothing():
-    assert not run_some(START, 4, 0, {"profile": "combined"}).failures
+def test_the_seeds_violate_nothing():
+    assert not run_some(SUITE_START, 4, 0, {"profile": "combined"}).failures
 
 
 @pytest.mark.long
@@ -42,7 +38,8 @@ def test_the_generator_commits_entries():
 
 def test_a_seed_with_everything_is_repeated_exactly():
     first, second = (
-        run_some(START, 1, 0, {"profile": "combined", "mechanisms": MECHANISMS}) for _ in range(2)
+        run_some(SUITE_START, 1, 0, {"profile": "combined", "mechanisms": MECHANISMS})
+        for _ in range(2)
     )
     assert not first.failures
     assert (first.digests, first.counters) == (second.digests, second.counters)

@@ -1,9 +1,7 @@
-"""Membership commands on simulated clusters: new seeds, and each state with each handicap."""
+"""Membership commands on simulated clusters: seeds, and each state with each handicap."""
 
 from __future__ import annotations
 
-import datetime
-import os
 from itertools import count, permutations, product
 
 import pytest
@@ -12,18 +10,17 @@ from raft.eraftpb import ConfState
 from raftwire.errors import Code
 from raftwire.peer import HelloReply
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change, MemberStatusRequest
-from tests.simulation.campaign import run_some
+from tests.simulation.campaign import SUITE_START, run_some
 from tests.simulation.engine.swarm import draw
 from tests.simulation.operating.commands import ask
 from tests.simulation.operating.scenario import OperatorRun
 
-START = int(os.environ.get("START", datetime.date.today().strftime("%Y%m%d000")))  # noqa: DTZ011  # Any day will do.
 OLD, NEW = (1, 2, 3), (4, 5, 6)
 ADDRS = {node_id: f"host{node_id}" for node_id in NEW}
 
 
-def test_new_seeds_violate_nothing():
-    assert not run_some(START, 4, 0, {"profile": "operator"}).failures
+def test_the_seeds_violate_nothing():
+    assert not run_some(SUITE_START, 4, 0, {"profile": "operator"}).failures
 
 
 @pytest.mark.long

@@ -1,12 +1,11 @@
-"""A short campaign of the simulator: regressions, new seeds, coverage and determinism.
+"""A short campaign of the simulator: regressions, seeds, coverage and determinism.
 
-The first seed depends on the date, so each day has other runs. The environment variables SEEDS and
-START change the seeds. A failure prints the command to replay it; see `tests.simulation`.
+The environment variables SEEDS and START change the seeds. A failure prints the command to replay
+it; see `tests.simulation`.
 """
 
 from __future__ import annotations
 
-import datetime
 import os
 import subprocess
 import sys
@@ -17,13 +16,12 @@ from typing import Final
 import pytest
 
 from tests.mutation.planted.all_mutants import MUTANTS
-from tests.simulation.campaign import Total, run_some, take_apart
+from tests.simulation.campaign import SUITE_START, Total, run_some, take_apart
 from tests.simulation.coverage_counters import focus, missing
 from tests.simulation.engine.swarm import draw
 from tests.simulation.recordings import REGRESSIONS, read
 
 SEEDS: Final = int(os.environ.get("SEEDS", "36"))
-START: Final = int(os.environ.get("START", datetime.date.today().strftime("%Y%m%d000")))  # noqa: DTZ011  # Any day will do.
 STEPS: Final = 2000
 FOCUSED_MAX: Final = 200
 """How many further seeds are run for an event that was not covered. The rarest needs about 70."""
@@ -46,12 +44,12 @@ def test_recorded_failures_do_not_happen_again(file: Path) -> None:
 
 @pytest.fixture(scope="module")
 def campaign() -> Total:
-    """Run the new seeds."""
-    print(f"simulation: {SEEDS} seeds from {START}")
-    return run_some(START, SEEDS, STEPS, {})
+    """Run the seeds."""
+    print(f"simulation: {SEEDS} seeds from {SUITE_START}")
+    return run_some(SUITE_START, SEEDS, STEPS, {})
 
 
-def test_new_seeds_violate_nothing(campaign: Total, tmp_path: Path) -> None:
+def test_the_seeds_violate_nothing(campaign: Total, tmp_path: Path) -> None:
     for seed, check, text in campaign.failures[:1]:
         print(f"seed {seed} violates {check}: {text}")
         take_apart(seed, draw(seed, STEPS), tmp_path, print)
@@ -61,7 +59,7 @@ def test_new_seeds_violate_nothing(campaign: Total, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_new_seeds_cover_everything(campaign: Total) -> None:
+def test_the_seeds_cover_everything(campaign: Total) -> None:
     # For missing events it runs seeds that make them more frequent. These do not depend on the
     # date, or the test would fail on some days.
     tried: Counter[str] = Counter()
@@ -82,7 +80,7 @@ def test_a_run_does_not_depend_on_the_order_of_hashes() -> None:
     for hash_seed in ("1", "2"):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         command = [sys.executable, "-m", "tests.simulation", "--digests"]
-        command += ["--start", str(START), "--seeds", "12"]
+        command += ["--start", str(SUITE_START), "--seeds", "12"]
         runs.append(subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True))
     first, second = (run.communicate()[0] for run in runs)
     assert [run.returncode for run in runs] == [0, 0]
