@@ -35,6 +35,7 @@ class Cluster:
         members: How many nodes.
         options: Further options of raftd.
         certificates: A folder of them, with which peers and clients use TLS; None: they do not.
+        python: The command that starts Python for the nodes and their clients.
     """
 
     def __init__(
@@ -43,7 +44,9 @@ class Cluster:
         members: int = 3,
         options: Sequence[str] = (),
         certificates: Path | None = None,
+        python: Sequence[str] = (sys.executable,),
     ) -> None:
+        self.python = python
         self.certificates = certificates
         self.folder = folder
         self.ids = list(range(1, members + 1))
@@ -51,7 +54,7 @@ class Cluster:
         self._addresses = {id_: f"127.0.0.1:{free_port()}" for id_ in self.ids}
         self.client_ports = {id_: free_port() for id_ in self.ids}
         self._peers = ",".join(f"{id_}={address}" for id_, address in self._addresses.items())
-        self._command = [sys.executable, "-m", "raftd", *options]
+        self._command = [*python, "-m", "raftd", *options]
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> Self:

@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -83,6 +83,6 @@ class Load:
         )
 
 
-def python_load(driver: str, *options: object) -> Load:
+def python_load(driver: str, *options: object, python: Sequence[str] = (sys.executable,)) -> Load:
     """Return the generator that uses a Python client; see `tests.bench.clients`."""
-    return Load(sys.executable, "-m", "tests.bench.clients", driver, *options)
+    return Load(*python, "-m", "tests.bench.clients", driver, *options)

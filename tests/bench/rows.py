@@ -145,7 +145,9 @@ class System:
 
     def _python(self, driver: str, *more: object) -> Load:
         tls = () if self._nodes.certificates is None else ("--tls", self._nodes.certificates)
-        return python_load(driver, *tls, *more)
+        if isinstance(self._nodes, Etcd):
+            return python_load(driver, *tls, *more)
+        return python_load(driver, *tls, *more, python=self._nodes.python)
 
     def _generator(self, row: Row) -> Load | None:
         if row.client in ("c", "c-tcp"):
