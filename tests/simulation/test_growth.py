@@ -11,8 +11,9 @@ from raftd.storage.growth import Growth, save_growth
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change
 from raftwire.proto.peer_pb2 import LogReport
 from tests.simulation import test_combined
+from tests.simulation.campaign import SUITE_START
 from tests.simulation.combined.growth import CHANGES, SIZES, Schedule, cases, check, schedules
-from tests.simulation.test_combined import START, append_growth, ask_for_growth, done, lose_sector
+from tests.simulation.test_combined import append_growth, ask_for_growth, done, lose_sector
 
 cluster = test_combined.cluster
 
@@ -21,7 +22,7 @@ cluster = test_combined.cluster
 @pytest.mark.parametrize("voters", SIZES)
 @pytest.mark.sample(1)
 def test_a_sample_of_power_cuts_loses_no_write(voters, change):
-    rng = random.Random(START)
+    rng = random.Random(SUITE_START)
     without_lag, *others = schedules(voters, change)
     found = [*cases([rng.choice(others)])] or [*cases([without_lag])]
     for case in rng.sample(found, 4):
