@@ -51,6 +51,8 @@ def pytest_configure() -> None:
     # The same holds for `nohup` and SIGHUP. A handler is not inherited.
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         signal.signal(signal.SIGHUP, lambda *_: None)
+    # Blocked signals are inherited too, and a profiler such as perf leaves one blocked.
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
 
 
 @pytest.hookimpl(tryfirst=True)
