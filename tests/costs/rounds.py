@@ -17,8 +17,10 @@ from raftd.transport.tls import PLAINTEXT
 from raftwire import AdminError, kv
 from raftwire.limits import MIB
 from raftwire.proto import kv_pb2 as pb
+from tests.harness import processes
 
 PATIENCE = 300.0
+until = partial(processes.until, deadline=PATIENCE)
 
 
 class Rounds:
@@ -42,12 +44,6 @@ class Rounds:
             self._next = asyncio.get_running_loop().call_soon(self._note)
         else:
             self._next.cancel()
-
-
-async def until(condition):
-    async with asyncio.timeout(PATIENCE):
-        while not condition():  # noqa: ASYNC110  (several nodes, and their threads)
-            await asyncio.sleep(0.005)
 
 
 class Nodes:
