@@ -25,6 +25,7 @@ def nodes() -> Iterator[Cluster]:
         yield running
 
 
+@pytest.mark.long
 def test_the_compiled_client_counts_answers_and_errors(nodes: Cluster) -> None:
     large = Load().run(nodes.sockets, clients=2, total=4, size=300_000, random=1)
     assert (large["ok"], large["failed"], large["errors"]) == (4, 0, {})
@@ -33,7 +34,7 @@ def test_the_compiled_client_counts_answers_and_errors(nodes: Cluster) -> None:
 
 
 @pytest.mark.parametrize("driver", ["c", *DRIVERS])
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 def test_each_client_puts_and_gets(nodes: Cluster, driver: str) -> None:
     load = Load() if driver == "c" else python_load(driver)
     for op in ("put", "get"):

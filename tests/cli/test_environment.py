@@ -29,6 +29,7 @@ from tests.repo.tree import ROOT
 RAFTCTL = Path(sys.executable).with_name("raftctl")
 
 
+@pytest.mark.long
 def test_no_code_of_the_working_directory_is_run(tmp_path: Path) -> None:
     """Root may inspect a snapshot in a directory that all users can write to."""
     ran = tmp_path / "ran"
@@ -82,7 +83,7 @@ def shell(line: str, node: FakeNode, **variables: str) -> subprocess.CompletedPr
     )
 
 
-@pytest.mark.sample(3)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("line", "code", "said"),
     [

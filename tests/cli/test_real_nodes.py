@@ -83,6 +83,7 @@ def test_log_tail_continues_after_a_restart_of_its_node(cluster: Cluster) -> Non
     assert errors.strip() == ""
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("command", ["log tail -f -n 1", "events -f"])
 def test_a_following_command_exits_when_its_pipe_closes(cluster: Cluster, command: str) -> None:
     line = f"{sys.executable} -m raftctl -s {cluster[1].socket} {command} | head -1"

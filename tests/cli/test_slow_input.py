@@ -18,6 +18,7 @@ from tests.harness.processes import DEADLINE, environment
 APPLIED = Response(propose=ProposeReply(index=9, term=7, outcome="APPLIED"))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("options", [[], ["--text"]])
 def test_a_line_is_proposed_without_waiting_for_more(node: FakeNode, options: list[str]) -> None:
     node.answer("propose", APPLIED)

@@ -69,6 +69,7 @@ def test_a_watch_continues_when_its_node_restarts(node: FakeNode) -> None:
     child.close()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("answer", "code", "asked"), [("y", 0, 2), ("n", 2, 1), ("", 2, 1)])
 def test_an_irreversible_change_is_confirmed(
     node: FakeNode, answer: str, code: int, asked: int
@@ -83,6 +84,7 @@ def test_an_irreversible_change_is_confirmed(
     assert node.bodies().count("member_change") == asked
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("interrupted", [False, True])
 def test_a_bar_while_members_catch_up(node: FakeNode, interrupted: bool) -> None:
     caught_up = threading.Event()

@@ -221,6 +221,7 @@ def test_a_long_list_is_the_same_json_as_a_short_one(count, capsys):
     assert json.loads(capsys.readouterr().out)["data"] == {"before": 1, "rows": items, "after": 2}
 
 
+@pytest.mark.long
 def test_many_keys_are_listed_in_bounded_memory_and_deleted(node, ctl, monkeypatch, tmp_path):
     fill(node, "many/", 11_000)
     for form in ("table", "json", "ndjson"):

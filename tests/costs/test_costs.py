@@ -54,6 +54,7 @@ def state_of(tmp_path):
         state.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seed", [1, *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 8))]
 )
@@ -68,6 +69,7 @@ def test_the_search_finds_no_costly_request(tmp_path, monkeypatch, seed):
 DELETE = ranges_of(1, kind="delete")
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("version", [2, 3])
 @pytest.mark.parametrize(
     ("keys", "costly"),
@@ -90,6 +92,7 @@ def test_what_a_transaction_steps_over_is_paid_for_once(state_of, version, keys,
     assert (trial.outcome, trial.cost < CALLS_MAX) == ("applied", True)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("way", ["query", "steps"])
 @pytest.mark.parametrize(
     ("keys", "revision"),

@@ -21,6 +21,7 @@ def bytes_read():
     return int(IO.read_text().split()[1])
 
 
+@pytest.mark.sample(1)
 @needs_io
 @pytest.mark.parametrize("size", [MIB, 3 * MIB])
 def test_a_revocation_reads_each_of_ten_large_values_a_few_times(short_dir, size):
@@ -28,6 +29,7 @@ def test_a_revocation_reads_each_of_ten_large_values_a_few_times(short_dir, size
     assert size < read < 100 * size
 
 
+@pytest.mark.long
 @needs_io
 def test_a_slow_transaction_does_not_read_a_large_value_for_each_key(short_dir, monkeypatch):
     monkeypatch.setattr(time, "thread_time", lambda: bytes_read() / MIB / 1000)

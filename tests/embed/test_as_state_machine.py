@@ -4,6 +4,8 @@ import json
 from datetime import UTC, datetime
 from decimal import Decimal
 
+import pytest
+
 import raftd
 from raftd.objects.format import classes
 from raftwire import Client
@@ -11,6 +13,7 @@ from tests.harness.processes import Cluster, environment
 from tests.repo.tree import ROOT
 
 
+@pytest.mark.long
 def test_a_class_is_a_plug_in_of_the_daemon(tmp_path, monkeypatch):
     monkeypatch.setattr(classes, "BY_TYPE", {})
     monkeypatch.setattr(classes, "BY_NAME", {})

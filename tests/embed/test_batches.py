@@ -101,6 +101,7 @@ def test_long_results_and_refusals_concern_only_their_own_call(start):
     assert (results[0][0], results[1].code, results[2][0]) == (6, Code.TOO_LARGE, 7)
 
 
+@pytest.mark.long
 def test_endless_recursion_fails_alone_and_reloads_nothing(start):
     cluster = start(Ledger)
     ledger, node = cluster[1], cluster.node(1)
@@ -144,6 +145,7 @@ def test_a_burst_is_applied_over_several_turns_of_the_event_loop(start, monkeypa
     assert max(after - before for before, after in itertools.pairwise(seen)) <= 10
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("end", ["timeout", "close"])
 def test_calls_that_wait_behind_others_end_too(start, monkeypatch, end):
     monkeypatch.setattr(batcher, "_CALLS_MAX", 1)
@@ -272,6 +274,7 @@ def test_no_batch_is_proposed_at_cluster_version_1(start):
     assert together(cluster.node(1), cluster[1].add.aio(), cluster[1].add.aio()) == [1, 2]
 
 
+@pytest.mark.long
 def test_concurrent_calls_run_once_through_changes_of_leader(start):
     cluster = start(raftd.ReplicatedCounter, 3)
     counter, totals, stop = cluster[1], [], []

@@ -41,6 +41,7 @@ class Index(raftd.Replicated):
         vars(self).pop("_size", None)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("reveal", ["size", "send"])
 @pytest.mark.parametrize("keys", [("a", "b"), ("_a", "_b")])
 def test_a_linearizable_read_sees_all_parts_or_none(start, keys, reveal):

@@ -36,6 +36,7 @@ def only_work_takes_time(monkeypatch):
     monkeypatch.setattr(costs, "perf_counter", lambda: _clock[0])
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("calls", ["batches", "alone", "mixed", "version 1"])
 def test_slow_calls_are_applied_in_short_turns_and_in_order(start, calls):
     cluster = start(Worker, **({"max_cluster_version": 1} if calls == "version 1" else {}))

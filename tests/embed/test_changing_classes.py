@@ -122,6 +122,7 @@ def test_a_member_without_a_leader_does_not_promise_a_schema(start):
         client.call(admin.propose(command, ""))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("version", [3, 4])
 def test_a_call_with_flags_is_repeated_across_the_raise_of_the_version(start, version):
     rights = raftd.storable(enum.Flag("Rights", "READ WRITE"))
@@ -192,6 +193,7 @@ def test_a_preview_names_a_field_that_a_new_learner_lacks(start, short_dir):
         wait_for("the preview", lambda: "node 2 lacks Job.owner" in warnings())
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("objects", "lacks"),
     [({}, "the state machine 'shop'"), ({"shop": Shop}, "Shop2.bonus()"), ({"shop": Shop2}, "")],
@@ -283,6 +285,7 @@ def test_so_are_they_if_it_has_delayed_a_later_schema(start, monkeypatch):
     cluster.wait_for(lambda: job(3) in cluster[1])
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("name", ["Task", "Extra"])
 def test_the_classes_of_a_new_node_are_recorded_only_once_it_has_the_data(start, short_dir, name):
     job = declare(("retries", int, 3))

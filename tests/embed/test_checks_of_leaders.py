@@ -85,6 +85,7 @@ def stop_applying(patch, node):
     )
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("first_leader", [1, 3])
 def test_a_leader_counts_a_rollback_before_it_applies_the_record(start, monkeypatch, first_leader):
     cluster = start(Shop2, 3)
@@ -110,6 +111,7 @@ def test_a_leader_counts_a_rollback_before_it_applies_the_record(start, monkeypa
     assert answer.result().details["members"] == "2"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("former", "present", "price"), [(Shop2, Shop, 10), (Shop, Shop2, 12)], ids=["back", "up"]
 )
@@ -287,6 +289,7 @@ class Priced(Shop):
         return self.amount
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("version", "size"), [(3, 3), (4, 3), (4, 1)])
 def test_a_client_from_before_a_restart_waits_for_initial_values(start, monkeypatch, version, size):
     restarted = (1, 2)[:size]

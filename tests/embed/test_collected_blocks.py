@@ -85,6 +85,7 @@ def test_a_release_in_the_thread_of_the_node_does_not_wait_for_the_node(start, k
     assert node.kv.get("k") is None
 
 
+@pytest.mark.long
 def test_other_greenlets_of_the_node_s_thread_wait_for_their_release(short_dir):
     address = f"127.0.0.1:{free_port()}"
     command = [sys.executable, "-c", PATCHED_AFTER_THE_IMPORT, address]

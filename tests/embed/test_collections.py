@@ -103,6 +103,7 @@ def test_a_call_reads_and_writes_only_the_items_that_it_uses(start, monkeypatch)
     assert 0 < len(used) < 12
 
 
+@pytest.mark.long
 def test_other_threads_never_see_half_a_call(start):
     store, stop, torn = start(Store)[1], threading.Event(), []
 
@@ -137,6 +138,7 @@ def test_the_state_of_a_node_changes_only_by_calls(start):
         store.list.items.append(1)
 
 
+@pytest.mark.long
 def test_a_member_that_gets_a_snapshot_has_the_state_and_tells_its_watchers(start):
     cluster = start(Store, 3, compact_entries=10, compact_trailing=10)
     lagging = next(id for id in (1, 2, 3) if id != cluster.leader())

@@ -116,6 +116,7 @@ def test_the_end_of_a_second_attempt_takes_no_stack_from_other_nodes():
     run(NEIGHBOURS)
 
 
+@pytest.mark.long
 def test_endless_recursion_through_a_built_in_function_is_refused():
     assert run(THROUGH_A_BUILT_IN).split() == ["REFUSED", "True", "0"]
 

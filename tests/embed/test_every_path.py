@@ -77,6 +77,7 @@ def test_a_proxy_reads_what_calls_have_stored(shared):
     assert shared.part is None
 
 
+@pytest.mark.long
 def test_a_result_may_be_larger_than_a_frame(shared, monkeypatch):
     # A second attempt would not get so long a result, and a busy host needs seconds for the first.
     monkeypatch.setattr("raftd.objects.calling.retries.ATTEMPT_SECONDS", 30.0)

@@ -8,6 +8,7 @@ import raftd
 from tests.harness.ctl import run_ctl
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("leads", [False, True])
 def test_the_others_report_it_as_unreachable(start, leads):
     cluster = start(raftd.ReplicatedCounter, 3)

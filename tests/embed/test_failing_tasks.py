@@ -12,6 +12,7 @@ def logged(caplog):
     return [each for each in caplog.records if "background task failed" in each.getMessage()]
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("task", "function"),
     [

@@ -121,6 +121,7 @@ def test_a_replicated_method_cannot_call_another_object(start):
         cluster[1].call()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("end", ["node.close()", "os.kill(os.getpid(), signal.SIGKILL)"])
 def test_a_forked_child_keeps_neither_directory_nor_sockets(program, tmp_path, peers, end):
     parent = program(f"""
@@ -137,6 +138,7 @@ def test_a_forked_child_keeps_neither_directory_nor_sockets(program, tmp_path, p
     assert stored(tmp_path, peers, admin_socket=tmp_path / "s", directory_timeout=0) == {"a": 1}
 
 
+@pytest.mark.long
 def test_a_forked_child_that_exits_leaves_the_node_alone(program, tmp_path, peers):
     parent = program("""
         with node:
@@ -263,6 +265,7 @@ def test_the_typed_options_are_those_of_an_embedded_node():
 GEVENT = "from gevent import monkey; monkey.patch_all()\n"
 
 
+@pytest.mark.long
 def test_under_gevent_a_forked_child_does_not_run_the_node(program, tmp_path, peers):
     pytest.importorskip("gevent")
     text = """

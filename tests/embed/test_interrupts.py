@@ -355,6 +355,7 @@ def run(program, directory):
     assert "Exception in callback" not in ran.stderr
 
 
+@pytest.mark.long
 def test_at_each_point_of_a_call(short_dir):
     run(CALL, short_dir)
 
@@ -371,6 +372,7 @@ def test_at_each_point_of_starting_and_closing_a_shared_node(short_dir):
     run(SHARED_START_AND_CLOSE, short_dir)
 
 
+@pytest.mark.long
 def test_a_handler_may_close_the_node_within_a_read(short_dir):
     run(CLOSING_IN_A_READ, short_dir)
 
@@ -381,10 +383,12 @@ def test_a_handler_may_close_the_node_at_each_point_of_a_call(short_dir):
     run(CLOSING_HANDLER, short_dir)
 
 
+@pytest.mark.long
 def test_the_terms_of_a_shared_node_pass_on_a_handlers_exception(short_dir):
     run(SHARED_TERMS, short_dir)
 
 
+@pytest.mark.long
 def test_real_signals_in_reads_of_an_object(short_dir):
     """On Python 3.14 they can leave a plain RLock locked."""
     run(READS, short_dir)
@@ -455,6 +459,7 @@ def test_a_signal_that_interrupts_no_system_call_ends_the_wait_for_a_term(short_
     run(leading + SIGNAL_IN_THREAD + "sys.exit(next(terms))", short_dir)
 
 
+@pytest.mark.long
 def test_a_signal_that_interrupts_no_system_call_ends_the_wait_for_a_member(short_dir):
     joining = f"2, join='127.0.0.1:{free_port()}', listen=sys.argv[1], **options"
     run(f"{SIGNAL_IN_THREAD}raftd.BlockingNode({joining}).start(); sys.exit(1)", short_dir)
@@ -480,5 +485,6 @@ assert number > 10
 """
 
 
+@pytest.mark.long
 def test_the_node_can_log_after_the_warning_of_a_read_was_interrupted(short_dir):
     run(WARNING_READ, short_dir)

@@ -75,6 +75,7 @@ def test_an_empty_name_can_be_looked_up(start):
 KEYS = ["", 1, None, b"a", ("a", 1)]
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("key", ["a", *KEYS])
 def test_a_read_may_keep_a_cache_under_any_key(start, key):
     class Memo(Form):

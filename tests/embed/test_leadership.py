@@ -108,6 +108,7 @@ def test_a_job_that_fails_moves_to_a_member_where_it_works(start, caplog):
     assert "a job has failed" in caplog.text
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("has_answered", [True, False])
 def test_a_failed_job_is_not_offered_to_a_frozen_member(start, monkeypatch, has_answered):
     cluster, targets, thaw = start("log", 3), [], threading.Event()
@@ -334,6 +335,7 @@ def test_the_second_offer_is_made_although_the_first_has_ticks_left(start, monke
     assert targets == [3 - raft.id] * 2
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("has_write", [False, True])
 def test_a_node_that_is_elected_while_it_stops_hands_over(start, monkeypatch, has_write):
     cluster, targets = start("log", 3, election_timeout=1.0), []

@@ -441,6 +441,7 @@ def programs(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Program
     started.stop()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("programs", ["counter"], indirect=True)
 def test_the_counter_survives_the_loss_of_each_process(programs: Programs) -> None:
     for id in (1, 2, 3):
@@ -498,6 +499,7 @@ def test_the_counter_survives_the_loss_of_each_process(programs: Programs) -> No
         assert words in shown.stdout.decode()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("programs", ["job"], indirect=True)
 def test_the_job_runs_once_and_the_program_handles_its_own_interrupt(programs: Programs) -> None:
     for id in (1, 2, 3):

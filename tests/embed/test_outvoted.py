@@ -373,6 +373,7 @@ class LoggerOfThisModule(logging.Logger):
     pass
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", [logging.Logger, LoggerOfThisModule])
 def test_a_read_leaves_the_variables_of_a_hook_alone(start, monkeypatch, kind):
     monkeypatch.setattr(logging.getLogger("raftd"), "__class__", kind)
@@ -423,6 +424,7 @@ def test_it_logs_and_is_repaired_although_the_logging_reads_the_object(start, mo
     cluster.wait_for(lambda: "state saved" in caplog.text)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("method", ["error", "handle"])
 def test_a_subclass_of_its_logger_reads_the_object(start, monkeypatch, tmp_path, method):
     cluster = start(size=3, objects={"shop": Shop})

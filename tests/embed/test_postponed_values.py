@@ -25,6 +25,7 @@ class Token(raftd.Replicated):
         return self.value
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("version", "objects"), [(3, {}), (1, {"token": Token})])
 def test_no_call_overtakes_them_when_the_object_becomes_usable(
     start, monkeypatch, version, objects
@@ -67,6 +68,7 @@ def test_an_invalid_name_does_not_postpone_the_other_values(start, is_nested):
     assert "value" not in start(Odd)[1]._raftd.state.unstored
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("change", "reason"), [("leader", "code_changing"), ("members", "lacks")])
 def test_no_call_overtakes_them_after_a_change_that_may_end_a_refusal(
     start, monkeypatch, change, reason

@@ -14,6 +14,7 @@ from tests.embed.test_checks_of_leaders import Priced
 from tests.embed.test_versions import Shop, lead
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(("change", "size"), [("field", 1), ("attribute", 1), ("attribute", 3)])
 def test_removals_are_accepted(start, monkeypatch, change, size):
     monkeypatch.setattr(classes, "BY_TYPE", {})
@@ -51,6 +52,7 @@ def test_removals_are_accepted(start, monkeypatch, change, size):
         assert refused.value.code == Code.QUOTA
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("version", [3, 4])
 def test_a_starting_leader_stores_its_initial_values(start, monkeypatch, version):
     cluster = start(Shop, 3, max_cluster_version=version)

@@ -77,6 +77,7 @@ def test_a_refused_change_neither_reads_nor_writes(worker, host, options):
     assert host("jobs['a']") == "Job(name='tea')"
 
 
+@pytest.mark.long
 def test_it_is_refused_at_its_first_use_if_the_node_does_not_answer_in_time(worker, host):
     renamed, pid = worker(["title"]), int(host("__import__('os').getpid()"))
     os.kill(pid, signal.SIGSTOP)
@@ -86,6 +87,7 @@ def test_it_is_refused_at_its_first_use_if_the_node_does_not_answer_in_time(work
     assert [renamed(each).partition("(")[0] for each in _USES] == ["CannotApply"] * 3
 
 
+@pytest.mark.long
 def test_a_safe_change_serves_at_once(worker, host):
     renamed = worker(["title"], {"title": "name"})
     assert renamed("node.start(), jobs['a'], node.is_host") == "(None, Job(title='tea'), False)"
@@ -93,6 +95,7 @@ def test_a_safe_change_serves_at_once(worker, host):
     assert host("jobs['a']") == "Job(name='milk')"
 
 
+@pytest.mark.long
 def test_a_new_field_is_not_stored_as_an_attribute(worker, host):
     new = worker(_WITH_TAGS)
     new("node.start()")
@@ -102,6 +105,7 @@ def test_a_new_field_is_not_stored_as_an_attribute(worker, host):
     assert new("jobs.set('a', Job('x')), jobs['a'].tags, node.is_host") == "(None, ['new'], True)"
 
 
+@pytest.mark.long
 def test_a_client_with_a_new_field_repeats_a_call_from_before_the_schema(worker):
     host, new = worker(["name"], max_cluster_version=3, admin_socket="s"), worker(_WITH_TAGS)
     host("node.start()")

@@ -166,6 +166,7 @@ def test_an_edited_method_takes_effect_and_earlier_calls_keep_their_results(
     assert "Traceback" not in program.output()
 
 
+@pytest.mark.long
 def test_calls_are_stored_in_time_if_the_server_is_imported_after_the_start(short_dir):
     text = """
 import signal, threading

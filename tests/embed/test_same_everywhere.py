@@ -138,6 +138,7 @@ def subject(request, cluster):
     return cluster.client.connect(Subject(), name)
 
 
+@pytest.mark.sample(2)
 def test_integer_keys_and_defaultdicts_are_kept(subject):
     assert [subject.credit(7) for _ in range(3)] == [10, 20, 30]
     assert subject.of == {7: 30}
@@ -414,6 +415,7 @@ def test_a_collection_shows_its_first_items(subject):
     assert subject.run("repr(self.spare)") == "ReplicatedDict({})"
 
 
+@pytest.mark.sample(2)
 def test_long_answers(subject):
     for number in range(3):
         subject.spare.set(str(number), "x" * 900_000)

@@ -67,6 +67,7 @@ def test_loaders():
 """
 
 
+@pytest.mark.long
 def test_pytest_does_not_rewrite_the_modules_of_raftd(tmp_path):
     # pytest goes by the list of files, which an installed wheel has and an editable install lacks.
     info = tmp_path / "site/raftd-0.dist-info"

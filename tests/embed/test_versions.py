@@ -251,6 +251,7 @@ def test_a_refusal_is_final_if_record_and_announcement_differ_in_something_else(
     refused(cluster[3].price, "coupon")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("obstacle", ["argument", "argument at the leader", "cluster version"])
 def test_a_call_keeps_a_version_that_all_members_have(start, monkeypatch, obstacle):
     if obstacle == "cluster version":
@@ -350,6 +351,7 @@ def test_refusals_that_wait_for_a_read_are_limited_in_bytes(start, monkeypatch):
             refused(next(calls).result)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(("before", "after"), [(Shop, Shop), (Shop, Shop2), (Shop2, Shop)])
 def test_a_call_with_an_unknown_outcome_finds_its_version(start, monkeypatch, before, after):
     cluster, send, lost = start(before, 1), _ClientLink.send, []
@@ -438,6 +440,7 @@ def test_a_member_that_may_have_missed_the_cluster_version_does_not_refuse_by_it
     assert caught.value.retryable
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("call", "words"),
     [

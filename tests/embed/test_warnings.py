@@ -50,6 +50,7 @@ def _node(kind, shop, directory):
     return kind(1, peers, data_dir=directory, objects={"shop": shop}, **timing)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("kind", [raftd.BlockingNode, raftd.SharedNode])
 @pytest.mark.parametrize("is_stored", [False, True])
 def test_a_closure_is_warned_of_a_class_value_until_it_is_stored(kind, is_stored, tmp_path, caplog):
@@ -82,6 +83,7 @@ each_use = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.sample(4)
 @each_use
 def test_a_handler_that_blocks_and_raises_is_harmless(use, word, tmp_path, monkeypatch):
     served, outcomes = threading.Event(), queue.Queue()
@@ -101,6 +103,7 @@ def test_a_handler_that_blocks_and_raises_is_harmless(use, word, tmp_path, monke
         assert outcomes.get(timeout=10)
 
 
+@pytest.mark.sample(3)
 @each_use
 @pytest.mark.parametrize("place", ["factory", "filter"])
 def test_so_is_logging_code_that_no_thread_takes_over(use, word, place, tmp_path, monkeypatch):

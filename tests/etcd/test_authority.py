@@ -41,6 +41,7 @@ def filtered(rng, data, mask):
     return output
 
 
+@pytest.mark.sample(7)
 @pytest.mark.parametrize("seed", range(10))
 def test_any_printable_authority_is_accepted_and_nothing_else_changes(seed):
     rng = random.Random(seed)

@@ -280,6 +280,7 @@ def test_a_watch_at_a_newcomer_does_not_get_earlier_writes_as_changes():
         assert first.error.code == Code.NO_LEADER or kv.read_events(first.watch.data).revision == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_a_member_that_lags_sends_its_clients_to_the_others(restarts):
     with ProxiedCluster(3, "--election-timeout", "2s") as cluster, contextlib.ExitStack() as stack:
@@ -355,6 +356,7 @@ def test_a_call_outlasts_an_outage_of_more_than_three_election_timeouts():
             assert [call.code() for call in calls] == [grpc.StatusCode.OK] * 2
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("second_signal", [False, True])
 def test_a_stop_that_cannot_wait_for_its_client_names_the_last_call(second_signal):
     with PlainCluster(1, "--shutdown-timeout", "600s" if second_signal else "1s") as cluster:

@@ -160,6 +160,7 @@ def test_a_watcher_that_does_not_read_delays_nobody_and_misses_nothing(cluster, 
         assert seen == [each.header.revision for each in written]
 
 
+@pytest.mark.long
 def test_renewals_on_a_stream_are_answered_in_order(client):
     ids = [lease(client), 999, lease(client)] * 500
     with client.stream("lease/keepalive") as stream:

@@ -91,6 +91,7 @@ def test_a_bad_call_ends_only_itself(peer):
     assert dict(peer.until(events.ResponseReceived).headers)[":status"] == "415"
 
 
+@pytest.mark.long
 def test_the_limit_on_headers_is_announced_and_a_watch_outlasts_all_that_are_read(port, peer):
     watching = watch(peer, b"headers")
     assert peer.h2.remote_settings.max_header_list_size == HEADER_BYTES_MAX
@@ -269,6 +270,7 @@ def data_without_a_stream(peer):
     peer.socket.sendall(bytes(9))
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize(
     ("exceed", "code"),
     [

@@ -66,6 +66,7 @@ def commands_of_version_2():
         yield applied(pb.KvCommand(txn={"success": steps}).SerializeToString())
 
 
+@pytest.mark.long
 def test_at_version_2_results_refusals_and_records_are_those_of_the_release(monkeypatch):
     for module, name, value in limit_modules():
         monkeypatch.setattr(module, name, value)

@@ -29,6 +29,7 @@ def test_unread_changes_are_withheld(short_dir):
     asyncio.run(watch())
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("serializable", [False, True])
 def test_long_reads_end_whether_they_run_or_wait(short_dir, serializable):
     async def read():

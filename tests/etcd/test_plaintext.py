@@ -226,6 +226,7 @@ def two_hosts():
         yield [["ip", "netns", "exec", name] for name in names]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("ip"), reason="needs root and ip")
 def test_aetcd_from_another_network_namespace():
     options = "--client-listen", "0.0.0.0:2379", "--plaintext-clients", "10.1.0.0/24"

@@ -123,6 +123,7 @@ def client_urls(port):
     return {int(each["ID"]): each.get("clientURLs") for each in members}
 
 
+@pytest.mark.long
 def test_a_dead_member_keeps_its_url_after_restarts_and_on_a_new_member():
     with running_raftd(3) as cluster:
         ports = cluster.ports
@@ -148,6 +149,7 @@ def test_a_dead_member_keeps_its_url_after_restarts_and_on_a_new_member():
         )
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("version", [2, 3])
 def test_urls_are_stored_and_passed_on_only_from_cluster_version_3(version):
     with running_raftd(3, f"--max-cluster-version={version}") as cluster:

@@ -13,6 +13,7 @@ from raftctl.ports import free_port
 from tests.objects.changes import attribute_hooks
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize(("bases", "ending", "has_getter"), attribute_hooks.CASES)
 def test_a_closure_acts_as_a_method(declared, bases, ending, has_getter):
     attribute_hooks.compare(bases, ending, has_getter)

@@ -102,6 +102,7 @@ def test_a_cached_property_that_was_stored_is_not_stored_again(member):
     assert one.digest == other.digest
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("declared")
 def test_random_calls():
     for seed in range(20):

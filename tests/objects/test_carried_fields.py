@@ -70,6 +70,7 @@ def rolled_back(head, field="b: int = 3", body=""):
     return cluster, lambda code: cluster.call(first, "run", code)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("head", [_FROZEN, _PLAIN, _TUPLE, _MODEL])
 def test_members_agree_on_the_class_the_copies_and_the_order(head):
     cluster, run = rolled_back(head)
@@ -122,6 +123,7 @@ def test_replace_resets_a_field_that_is_not_an_argument():
     assert [job.b for job in run("[dataclasses.replace(high), copy.copy(high)]")] == [0, 5]
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     ("head", "rebuilt"),
     [
@@ -158,6 +160,7 @@ class Step:
 """
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     ("head", "code", "stops"),
     [
@@ -209,6 +212,7 @@ def test_the_class_shows_no_further_field():
     assert dataclasses.asdict(dataclasses.replace(child(1, 2), c=3)) == {"a": 1, "c": 3}
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     ("code", "stops"),
     [
@@ -254,6 +258,7 @@ class Root(raftd.Replicated):
 """
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("head", [_FROZEN, _PLAIN, _TUPLE, _MODEL])
 def test_a_closure_needs_no_class_for_a_carried_field(head, monkeypatch):
     monkeypatch.setattr(copies, "_warn_of_change", (warned := []).append)

@@ -73,6 +73,7 @@ def run(cluster, code):
     assert not any(node.failure for node in cluster.nodes)
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("key", ["usual", "other", "share"])
 def test_a_cache_with_a_placeholder_is_hidden_from_calls_and_linearizable_reads(cluster, key):
     old = cluster.nodes[2]

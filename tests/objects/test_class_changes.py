@@ -158,6 +158,7 @@ def deploy(cluster, source, nodes=None):
     return cluster.nodes[0].program.enter()
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("kind", ["frozen dataclass with slots", "named tuple", "pydantic model"])
 def test_a_value_keeps_unknown_fields_outside_a_call(kind):
     old, new = releases(f"{kind}: a field is added", "attribute")
@@ -705,6 +706,7 @@ def test_a_local_attribute_belongs_to_the_process_and_a_guess_is_named(member, c
     assert [text.split(",")[0] for text in guesses] == ["Shop._meter holds a Meter"]
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize(
     "code",
     [
@@ -728,7 +730,7 @@ def test_the_values_of_a_large_dict_behave_as_a_list(member, code):
     assert shop.root.stock == plain
 
 
-@pytest.mark.sample(6)
+@pytest.mark.sample(5)
 @pytest.mark.parametrize(
     "code",
     [

@@ -36,6 +36,7 @@ def deploy(cluster, source):
         cluster.prepare(node)
 
 
+@pytest.mark.sample(7)
 @pytest.mark.parametrize("owner", OWNERS)
 @pytest.mark.parametrize(("value", "step"), [(0, 1), ("", "a"), ([], [1])])
 @pytest.mark.parametrize("start", ["__n =", "def __init__(self): super().__init__(); self.__n ="])
@@ -94,7 +95,7 @@ class Root(raftd.Replicated):
 """
 
 
-@pytest.mark.sample(10)
+@pytest.mark.sample(8)
 @pytest.mark.parametrize("name", ["lines", "_lines"])
 @pytest.mark.parametrize(
     "value", ["[[]]", "{0: []}", "[Sum()]", "([],)", "(Sum(),)", "(bytearray(),)", "(Log(),)"]
@@ -138,6 +139,7 @@ class Root(raftd.Replicated{options}):
 """
 
 
+@pytest.mark.sample(18)
 @pytest.mark.parametrize("kind", ["raftd.ReplicatedCounter", "raftd.ReplicatedSet", "Stock"])
 @pytest.mark.parametrize(
     ("body", "path"),

@@ -66,7 +66,7 @@ class Numbers(raftd.Replicated):
         return self._memo[least]
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("read", "upkeep"),
     [
@@ -140,12 +140,14 @@ def test_a_snapshot_treats_a_cached_property_and_its_cursor_alike(pattern):
     caches.check(caches.PATTERNS[pattern][0], "pass", 2)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("declared")
 def test_a_call_resets_a_cached_index_with_its_seen_items():
     read, upkeeps = caches.PATTERNS["seen items and the cached property _lazy"]
     caches.check(read, upkeeps[1], 2)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("declared")
 def test_a_cached_view_is_reset_with_its_container():
     read, upkeeps = caches.PATTERNS["cursor and the holder lazy_view"]
@@ -187,6 +189,7 @@ def test_a_call_resets_a_cache_through_its_own_setattr(in_class):
     caches.check(read, upkeeps[0], 2, in_class)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("pattern", ["cursor and a list", "flag and value in place"])
 @pytest.mark.usefixtures("declared")
 def test_reads_see_the_whole_cache_if_setattr_bypasses_the_guard(pattern, caplog):

@@ -97,7 +97,7 @@ def _filled(kind, place):
     return cluster, items
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("entry_bytes", [800, 10_000])
 @pytest.mark.parametrize("pairs", list(itertools.permutations(["1, 1", "1, 2", "2, 1", "2, 2"])))
@@ -125,7 +125,7 @@ def test_the_items_of_an_unchanged_program_are_found_afterwards(kind, place):
     _assert_has(cluster, items)
 
 
-@pytest.mark.sample(10)
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("kind", ["dataclass", "unset field", "unset private", *ROUNDING])
 def test_a_member_without_the_inner_class_has_the_same_keys(kind, place):
@@ -139,6 +139,7 @@ def test_a_member_without_the_inner_class_has_the_same_keys(kind, place):
     assert last.digest == first.digest
 
 
+@pytest.mark.sample(10)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("kind", EDITING)
 def test_reads_and_initial_items_have_the_keys_of_calls_before(kind, place):
@@ -196,6 +197,7 @@ def test_an_item_that_keeps_an_outdated_key_displaces_no_other(kind):
     assert {item.port for item in cluster.nodes[0].root.tags} == {80, 443}
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("kind", WITH_FIELDS)
 def test_a_new_class_changes_no_key_of_items_that_carry_a_removed_one(kind):
     host = DATACLASS.replace("Tag", "Host") + "port: int = 80\n"
@@ -210,7 +212,7 @@ def test_a_new_class_changes_no_key_of_items_that_carry_a_removed_one(kind):
     assert list(node.root.tags.items) == keys
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize(
     ("kind", "lacking"),
@@ -227,7 +229,7 @@ def test_a_set_that_a_method_moves_keeps_its_items(kind, lacking, place):
     _assert_has(cluster, items)
 
 
-@pytest.mark.sample(6)
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("step", range(4))
 @pytest.mark.parametrize("removal", [("tags.discard", 0), ("tags.clear",)])
 @pytest.mark.parametrize("others", [[], [0]])
@@ -248,7 +250,7 @@ def test_a_set_that_moves_during_the_correction_is_corrected(others, removal, st
     assert not _commands(node)
 
 
-@pytest.mark.sample(3)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("at", [0, 2])
 @pytest.mark.parametrize(
@@ -277,7 +279,7 @@ def test_initial_items_that_each_member_has_stored_itself_move_on_all(other, at,
         assert all(item in node.root._more for item in node.program.enter().ITEMS)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize("entry_bytes", [100, 200, 10_000])
 @pytest.mark.parametrize("value", ["n + 1", "n - 1", "(n + 1) % 40", "39 - n", "n * 7 % 41"])

@@ -53,6 +53,7 @@ CLASSES = {
 }
 
 
+@pytest.mark.sample(10)
 @pytest.mark.parametrize("kind", CLASSES)
 def test_members_start_and_follow_a_changed_default(kind):
     old, new = (PROGRAM.format(default, CLASSES[kind]) for default in (1, 2))

@@ -7,6 +7,7 @@ from tests.objects.changes.run import Run, combinations
 pytestmark = pytest.mark.usefixtures("declared")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("kind", ["Flag", "IntFlag", "Enum", "IntEnum"])
 def test_another_base_is_refused(kind):
     name = f"{kind}: its base changes"

@@ -32,6 +32,7 @@ def test_other_values_keep_the_keys_or_are_refused(kind):
     Run(case, "ReplicatedSet", 1).run()
 
 
+@pytest.mark.sample(4)
 def test_a_node_that_only_carries_the_member_finds_its_item(kind):
     start, form = kinds.MIXINS[kind]
     old = kinds.HEAD + _SOURCE.format(field="")

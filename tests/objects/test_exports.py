@@ -8,6 +8,7 @@ from tests.objects.trials import each_trial
 pytestmark = pytest.mark.usefixtures("declared")
 
 
+@pytest.mark.sample(2)
 @each_trial(exports, r"dump\(x\) of self.it = table$", r"(yaml.dump\(x|Catching)\) of keys$")
 def test_yaml_neither_refuses_nor_tags_a_large_container(trial, arguments):
     trial(*arguments)

@@ -52,7 +52,7 @@ def test_the_refusal_does_not_claim_that_they_have_changed(hook, last, value):
 @pytest.mark.parametrize(
     ("run", "arguments"), [pytest.param(*trial, id=name) for name, *trial in outages.trials()]
 )
-@pytest.mark.sample(5)
+@pytest.mark.sample(4)
 def test_no_call_is_skipped(run, arguments):
     run(*arguments)
 
@@ -97,7 +97,7 @@ def test_an_encode_that_fails_because_of_replicated_data_stops_no_member(names):
 @pytest.mark.parametrize(
     ("run", "arguments"), [pytest.param(*trial, id=name) for name, *trial in odd_hooks.trials()]
 )
-@pytest.mark.sample(10)
+@pytest.mark.sample(9)
 def test_trying_hooks_harms_neither_values_nor_members(run, arguments):
     run(*arguments)
 
@@ -463,6 +463,7 @@ def test_a_class_that_gets_no_schema_is_named(caplog):
     assert "Account" in node.machine.state.schemas
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("failure", ["__import__('absent_library')", "{}['key']", "object()"])
 @pytest.mark.parametrize("is_older", [True, False])
 def test_no_schema_replaces_a_default_that_cannot_be_encoded_yet(failure, is_older):

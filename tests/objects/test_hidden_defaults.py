@@ -22,7 +22,7 @@ class Root(raftd.Replicated): pass
 
 
 @pytest.mark.parametrize("case", [case for _, _, case in hidden_defaults.trials()], ids=str)
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 def test_members_start_and_agree(case):
     hidden_defaults.upgrade_and_roll_back(*case)
 

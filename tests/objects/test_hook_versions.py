@@ -157,6 +157,7 @@ def release(helper, newest=None):
     return kinds.HEAD + source + places.source("list")
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("helper", ["threading.Lock()", "{object()}", "lambda: 0"])
 def test_a_version_that_would_fail_every_call_is_refused_at_the_start(helper):
     cluster = Cluster(release(helper))
@@ -171,6 +172,7 @@ def test_a_version_that_would_fail_every_call_is_refused_at_the_start(helper):
         assert node.root.held[10].a == "n/a"
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("cluster_version", [3, 4])
 @pytest.mark.parametrize(
     ("helper", "newest", "why"),
@@ -213,6 +215,7 @@ def test_the_decimal_context_of_the_program_does_not_prevent_a_restart(cluster_v
     assert str(node.root.held[0].a) == "27000.03"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("can_read", [True, False])
 def test_the_event_loop_runs_while_new_hooks_are_tried(tmp_path, can_read):
     port, turns = ReservedPort(), [0]

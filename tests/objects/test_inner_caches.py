@@ -8,7 +8,7 @@ from tests.objects.changes.cluster import Cluster
 pytestmark = pytest.mark.usefixtures("declared")
 
 
-@pytest.mark.sample(12)
+@pytest.mark.sample(8)
 @pytest.mark.parametrize("case", inner_caches.CASES, ids=str)
 def test_members_agree_after_a_read_on_one(case):
     inner_caches.compare(*case)

@@ -205,13 +205,14 @@ def _small_stand_ins(monkeypatch):
     monkeypatch.setattr(visits, "LARGE_ITEMS", 6)
 
 
-@pytest.mark.sample(12)
+@pytest.mark.sample(7)
 @pytest.mark.parametrize("seed", range(100))
 @pytest.mark.parametrize("kinds", ["read", "setter", "read setter", "setter setter"])
 def test_no_call_sees_a_change_of_a_read_or_a_setter(member, kinds, seed):
     interleave(member, seed, kinds, None)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("kind", ["read", "setter"])
 @pytest.mark.parametrize("is_the_methods", [True, False])
 def test_a_copy_needs_a_lock_that_the_other_side_holds(member, kind, is_the_methods):

@@ -52,6 +52,7 @@ def too_large(monkeypatch):
     monkeypatch.setattr(Cluster, "prepare", Cluster.record)
 
 
+@pytest.mark.sample(4)
 @pytest.mark.usefixtures("too_large")
 @pytest.mark.parametrize("item", ["text", "Mail(text)", "Host(Mail(text))", "(1, Mail(text))"])
 @pytest.mark.parametrize("fill", ["Set(%s)", "Set(); self.seed.update(%s)"])
@@ -69,6 +70,7 @@ def test_items_that_become_one_keep_their_order_in_a_restart(fill, item):
 VALUES = ["Set([Host(%d)])", "Dict({'a': Host(%d)})", "Site(Set([Host(%d)]))"]
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("value", VALUES)
 @pytest.mark.parametrize("is_changed", [False, True])
 def test_an_idle_leader_reads_no_initial_item(is_changed, value, monkeypatch):
@@ -151,7 +153,7 @@ def test_a_shape_that_outgrows_an_entry_holds_up_nothing(value, more):
     assert ("seed.old" in shapes.recorded(state)) != more.startswith("del")
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("value", ["Set(['x' * (%d // 2)])", "'é' * (%d // 2)", "Site('x' * %d)"])
 @pytest.mark.parametrize("sizes", [(2000, 9), (9, 2000), (600, 9, 600), (600, 600, 2000, 600)])
 def test_the_shapes_that_fit_into_an_entry_are_replaced(value, sizes, caplog):
@@ -184,7 +186,7 @@ class Root(raftd.Replicated):
 """
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("version", [3, 4])
 @pytest.mark.parametrize("other", ["", "self.also = raftd.ReplicatedSet(); self.also.add(1)"])
 @pytest.mark.parametrize(

@@ -50,7 +50,7 @@ class Outer(raftd.Replicated):
         exec(statement)
 
 
-@pytest.mark.sample(19)
+@pytest.mark.sample(17)
 @pytest.mark.parametrize("version", [3, 4])
 @pytest.mark.parametrize("place", ["self.whole", "self.whole.part", "self.whole.part.index"])
 @pytest.mark.parametrize("change", ["{} = raftd.ReplicatedCounter()", "{} = None", "del {}"])

@@ -26,7 +26,7 @@ def test_a_listing_outlasts_clears_commits_and_threads(trial, arguments):
     trial(*arguments)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @each_trial(listings)
 def test_a_listing_acts_as_a_plain_list(trial, arguments):
     trial(*arguments)

@@ -113,6 +113,7 @@ def test_members_agree_on_a_repeated_call_whose_result_only_one_has_kept():
     assert nodes[0].digest == nodes[1].digest
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("declared")
 def test_the_generator_notices_if_the_text_of_an_exception_ends_a_batch(monkeypatch):
     monkeypatch.setattr(features, "_ALL", replace(features._ALL, shortens_failures=False))

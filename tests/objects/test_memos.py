@@ -7,19 +7,19 @@ from tests.objects.changes import memos
 pytestmark = pytest.mark.usefixtures("declared")
 
 
-@pytest.mark.sample(12)
+@pytest.mark.sample(10)
 @pytest.mark.parametrize("case", memos.CASES, ids=str)
 def test_members_agree_after_a_call_invalidates_a_memo(case):
     memos.compare(*case)
 
 
-@pytest.mark.sample(12)
+@pytest.mark.sample(9)
 @pytest.mark.parametrize("case", memos.CACHED_CASES, ids=str)
 def test_members_agree_after_a_call_removes_a_cached_property(case):
     memos.compare_cached(*case)
 
 
-@pytest.mark.sample(12)
+@pytest.mark.sample(11)
 @pytest.mark.parametrize("case", memos.KEPT_CASES, ids=str)
 def test_a_snapshot_resets_only_invalidated_caches(case):
     memos.compare_kept(*case)

@@ -221,6 +221,7 @@ def test_a_new_field_does_not_hide_an_extra():
     cluster.call(last, "put", last.program.enter().Job(a=1, d=5))
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize(
     "value",
     ["Job(1)", "{Job(1)}", "raftd.ReplicatedDict({'a': Job(1)})", "raftd.ReplicatedSet([Job(1)])"],
@@ -276,6 +277,7 @@ def test_changed_hooks_are_refused_if_only_an_argument_has_used_them():
         start(first, release(hooks.format(2)))
 
 
+@pytest.mark.sample(9)
 @pytest.mark.parametrize(
     "use", ["v / 2", "2 // v", "-v", "abs(v)", "round(v)", "v % 2", "v**2", "1 | v", "~v", "v << 1"]
 )
@@ -287,6 +289,7 @@ def test_a_member_without_the_class_stops_at_any_operator(use):
     assert "the class Id" in cluster.nodes[0].failure
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("value", ["{}", "raftd.ReplicatedDict(dict(a={}))"])
 @pytest.mark.parametrize(
     "steps",  # The initial value, or 0 without the attribute; the members that get it.
@@ -370,6 +373,7 @@ def test_an_initial_value_that_no_command_can_store_is_never_due(name):
     assert node.machine._raftd_next_command([each.announced for each in cluster.nodes]) is None
 
 
+@pytest.mark.sample(7)
 @pytest.mark.parametrize("default", ["default={}", "default_factory=lambda: {}"])
 @pytest.mark.parametrize(
     ("alias", "config", "key"),
@@ -399,6 +403,7 @@ def test_a_model_that_a_pydantic_dataclass_makes_has_the_recorded_default():
     run(cluster, "self.held = [Job({}), Job(limit={'n': 4}), Job(Limit())]")
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize(
     "holder",
     [
@@ -453,6 +458,7 @@ class Job(pydantic.BaseModel):
 """
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     "statement",
     [

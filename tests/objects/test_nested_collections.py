@@ -17,6 +17,7 @@ def test_a_field_of_its_items_has_changed_its_default_and_gone(kind, collection)
     history.roll_out({"e": "changed", "s": f"raftd.Replicated{collection}"}, lags=True)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("value", ["Queue([Item()])", "Set([Item()])", "Dict({'a': Item()})"])
 def test_a_changed_default_in_its_items_is_refused_although_that_has_lost_a_field(value):
     history = History(KINDS[0], False, {"x": "1"})

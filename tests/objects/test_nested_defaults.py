@@ -66,6 +66,6 @@ def test_the_factory_of_a_field_that_is_not_an_argument_changes():
 
 
 @pytest.mark.parametrize("seed", range(5))
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 def test_generated_histories(seed):
     histories.run(seed)

@@ -39,7 +39,7 @@ def roll_out(cluster, source):
         cluster.call(node, "make", 1)
 
 
-@pytest.mark.sample(6)
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("before", [{}, {"default": "None"}], ids=["new", "changed"])
 @pytest.mark.parametrize(
     "default",
@@ -51,6 +51,7 @@ def test_a_default_that_cannot_be_stored_is_refused(kind, before, default):
         roll_out(Cluster(release(kind, **before)), release(kind, **default))
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize(
     ("before", "factory"), [({"factory": "object"}, "object"), ({}, "uuid.uuid4")]
 )
@@ -69,6 +70,7 @@ def test_a_factory_of_a_class_without_equality_is_not_random(kind):
     assert [item.b.count for item in cluster.nodes[-1].root.held] == [0] * 9
 
 
+@pytest.mark.sample(2)
 def test_a_new_field_and_a_changed_default_inside_it_take_two_releases(kind):
     cluster, added = Cluster(release(kind)), release(kind, factory="Policy")
     both = added.replace("retries: int = 3", "retries: int = 5")

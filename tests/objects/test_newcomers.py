@@ -7,7 +7,7 @@ from tests.objects.changes import newcomers
 pytestmark = pytest.mark.usefixtures("declared")
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("parameters", newcomers.PARAMETERS)
 def test_the_preview_names_a_blocked_call(parameters):
     for other in newcomers.PARAMETERS:

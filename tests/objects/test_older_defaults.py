@@ -17,7 +17,7 @@ def test_a_release_must_read_the_defaults_of_older_values(run, form):
     run(*form)
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("run", "form"), [pytest.param(*trial, id=name) for name, *trial in nested_trials()]
 )

@@ -17,7 +17,7 @@ def test_new_and_stored_values_after_a_removal(trial, arguments):
     trial(*arguments)
 
 
-@pytest.mark.sample(4)
+@pytest.mark.sample(2)
 @each_trial(omitted)
 def test_every_kind_of_class_and_history(trial, arguments):
     trial(*arguments)

@@ -88,6 +88,7 @@ def rolled_back(value, default="None"):
     return cluster
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("fields", "are_equal"),
     [

@@ -9,7 +9,7 @@ from tests.objects.test_mixed_releases import deploy, run
 pytestmark = pytest.mark.usefixtures("declared")
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("kind", "default", "change"),
     [
@@ -54,6 +54,7 @@ def change(cluster, text, statement):
         run(cluster, statement)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["model", "slots", "plain dataclass"])
 def test_a_factory_of_the_other_fields_is_removed_only_as_advised(kind):
     cluster = Cluster(source(kind, _COMPUTED))

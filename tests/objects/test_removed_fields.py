@@ -25,6 +25,7 @@ def read(node, client):
     return outcome(success(answer), node.machine.state.schemas)
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("asked", [0, 2])
 @pytest.mark.parametrize("head", [_PLAIN, _FROZEN, _TUPLE, _MODEL])
 def test_a_client_writes_back_a_field_that_it_lacks(head, asked):

@@ -24,7 +24,7 @@ def test_a_return_that_cannot_read_its_values_is_refused(what, history):
     renames.bring_back(what, history)
 
 
-@pytest.mark.sample(7)
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("history", renames.NEWCOMERS)
 @pytest.mark.parametrize("what", renames.TAKEN)
 @pytest.mark.parametrize("is_whole", [False, True])

@@ -40,7 +40,7 @@ def _send(node, retries):
         retries.after(AdminError(Code.REFUSED, applied.result.decode()))
 
 
-@pytest.mark.sample(6)
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("in_batch", [False, True])
 @pytest.mark.parametrize("change", _CHANGES)
 @pytest.mark.parametrize("kind", kinds.RECORDS)
@@ -100,7 +100,7 @@ def test_after_a_rollback_of_the_method():
     assert "the program changed, that call may have been applied" in raised.value.hint
 
 
-@pytest.mark.sample(3)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("in_batch", [False, True])
 @pytest.mark.parametrize("cause", ["another command", "RecursionError"])
 @pytest.mark.parametrize("kind", kinds.RECORDS)

@@ -56,6 +56,7 @@ _CHANGES = {
 }
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("size", [1, 12])
 @pytest.mark.parametrize("kind", [Plain, Slotted, Model])
 def test_a_change_after_many_scans_has_no_trace(member, monkeypatch, kind, size):

@@ -111,6 +111,7 @@ def test_the_first_change_of_a_private_value_is_not_replayed(take, change):
     assert node.root.sold == [1]
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize(
     ("take", "saved"),
     [

@@ -191,6 +191,7 @@ EVENTS = {
 }
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("last", ["call", "take over", "both"])
 def test_a_flag_is_reset_with_its_alias(member, last):
     for events in permutations(["left", "right", "change", last]):

@@ -99,6 +99,7 @@ def test_a_recorded_class_that_outgrows_an_entry_is_refused_until_the_limit_is_r
         cluster.wait_for(lambda: state_of(cluster).schemas["Job"].number == 2)
 
 
+@pytest.mark.long
 def test_outdated_keys_that_together_exceed_an_entry_are_corrected():
     job, keys = declare("Job", "old"), [letter * 800 * KIB for letter in "abc"]
     with start(max_cluster_version=3) as cluster:

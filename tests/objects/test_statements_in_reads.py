@@ -10,6 +10,7 @@ _LISTS = "{0: [*range(6)], 1: [*range(6)]}"
 _INDEXES = "{0: (rows := [[n] for n in range(6)]), 1: rows.copy()}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seeds", [100, pytest.param(3000, marks=pytest.mark.long)])
 def test_random_statements(seeds):
     for seed in range(seeds):

@@ -43,7 +43,7 @@ BESIDE = {
 }
 
 
-@pytest.mark.sample(13)
+@pytest.mark.sample(12)
 @pytest.mark.parametrize("kind", VALUES)
 @pytest.mark.parametrize("beside", BESIDE)
 @pytest.mark.parametrize("name", ["blocked", "_blocked"])

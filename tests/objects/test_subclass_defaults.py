@@ -8,7 +8,7 @@ pytestmark = pytest.mark.usefixtures("declared")
 
 
 @pytest.mark.parametrize("case", list(subclasses.cases()), ids=str)
-@pytest.mark.sample(4)
+@pytest.mark.sample(3)
 def test_a_method_gets_the_recorded_default(case):
     subclasses.upgrade_and_roll_back(*case)
 

@@ -125,6 +125,7 @@ def text(value):
     return sorted(map(repr, value)) if isinstance(value, set) else repr(value)
 
 
+@pytest.mark.sample(19)
 @pytest.mark.parametrize("value", VALUES, ids=lambda value: type(value).__name__)
 def test_a_value_comes_back_as_argument_result_attribute_and_item(member, value):
     declare()

@@ -74,7 +74,7 @@ def releases(kind, factory):
         *("lambda: frozenset('abc')", "lambda: [{1, 2}, (3, 'é')]"),
     ],
 )
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 def test_an_upgrade_and_its_rollback(kind, factory):
     old, new = releases(kind, factory)
     cluster = Cluster(old)
@@ -88,6 +88,7 @@ def test_an_upgrade_and_its_rollback(kind, factory):
             assert not any(each.failure for each in cluster.nodes)
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("kind", _KINDS)
 def test_a_set_has_a_fixed_order_before_its_field_is_recorded(kind):
     old, new = releases(kind, "lambda: frozenset('abcdefghijk')")
@@ -128,7 +129,7 @@ def test_a_new_field_is_refused_if_an_attribute_has_its_default_of_a_declared_cl
         first.start(Program(new), first.checkpoint())
 
 
-@pytest.mark.sample(5)
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("kind", _KINDS)
 @pytest.mark.parametrize("holder", ["[%s]", "{0: %s}", "Zone(%s)"])
 def test_a_set_inside_a_new_default_has_a_fixed_order_too(kind, holder):

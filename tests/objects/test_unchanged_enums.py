@@ -51,7 +51,7 @@ def test_it_starts_again(base, value):
         assert cluster.call(node, "named.setdefault", "a", module.Plan.PRO) is module.Plan.PRO
 
 
-@pytest.mark.sample(3)
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("value", [*_CONSTANTS, _RANDOM])
 @pytest.mark.parametrize("base", _BASES)
 def test_it_has_one_key(base, value):

@@ -98,6 +98,7 @@ def test_a_schema_changes_no_key(kind, field):
     assert _keys(4, items, **parts) == _keys(3, items, **parts)
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     ("hint", "default", "items"),
     [

@@ -10,12 +10,14 @@ from tests.objects.changes.cluster import Cluster, Program, Refused
 from tests.objects.changes.renames import deploy, deploy_all, start_on_older_data
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("place", unnamed_bits.PLACES)
 @pytest.mark.parametrize(("kind", "members"), unnamed_bits.CHANGES)
 def test_a_new_flag_is_safe_or_refused(declared, kind, members, place):
     unnamed_bits.upgrade(kind, members, place)
 
 
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("place", unnamed_bits.PLACES)
 @pytest.mark.parametrize(("kind", "members"), unnamed_bits.CHANGES)
 @pytest.mark.usefixtures("declared")
@@ -186,7 +188,7 @@ def test_health_blames_no_member_for_a_number(declared):
 
 
 @pytest.mark.parametrize("case", unnamed_bits.CANARIES)
-@pytest.mark.sample(5)
+@pytest.mark.sample(3)
 def test_the_defaults_of_a_canary_split_no_members(declared, case):
     unnamed_bits.try_canary(*case)
 

@@ -8,7 +8,7 @@ from tests.objects.trials import each_trial
 pytestmark = pytest.mark.usefixtures("declared")
 
 
-@pytest.mark.sample(12)
+@pytest.mark.sample(10)
 @each_trial(routes, "a captured private value")
 def test_a_warning_names_captured_private_data(trial, arguments):
     trial(*arguments)
@@ -19,6 +19,7 @@ def test_a_warning_names_a_memoized_method(trial, arguments):
     trial(*arguments)
 
 
+@pytest.mark.sample(10)
 @each_trial(routes, "a search at the start")
 def test_the_search_neither_delays_nor_prevents_a_start(trial, arguments):
     trial(*arguments)

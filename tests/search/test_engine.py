@@ -136,6 +136,7 @@ def test_dead_messages_do_nothing(settings: Settings, rng: random.Random) -> Non
     assert tried > 20
 
 
+@pytest.mark.sample(5)
 def test_a_copy_is_the_same_and_apart(settings: Settings) -> None:
     group = Group(settings)
     joint(group)

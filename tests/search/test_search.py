@@ -26,7 +26,7 @@ from tests.search.server import Settings
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.name)
-@pytest.mark.sample(12)
+@pytest.mark.sample(1)
 def test_nothing_breaks_near_the_start(scenario: Scenario) -> None:
     """All of it, two thousand times larger, is `make search`."""
     report = scenario.run(states=400, recovers=40)

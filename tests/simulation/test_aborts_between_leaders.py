@@ -62,6 +62,7 @@ def test_a_refused_abort_does_not_end_a_request_that_its_node_repeats(cluster):
     assert answer.error is None
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("leaves", [False, True], ids=["here", "at another member"])
 def test_an_abort_ends_a_relayed_request_that_its_client_would_repeat(cluster, leaves):
     run = cluster()
@@ -78,6 +79,7 @@ def test_an_abort_ends_a_relayed_request_that_its_client_would_repeat(cluster, l
     assert (answer.error.code, answer.error.outcome) == (Code.CANCELLED, Outcome.UNKNOWN)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("at", [1, 3])
 def test_an_abort_ends_a_promotion_that_waits_for_its_learner(cluster, at):
     run = cluster()
@@ -118,6 +120,7 @@ def test_an_abort_ends_a_change_that_waits_for_the_entry_of_an_address(cluster, 
     assert answer.error.code == Code.CANCELLED
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "asked",
     [Change(kind=Change.PROMOTE, id=4), Change(kind=Change.REPLACE, id=2, new_id=5, addr="host5")],
@@ -175,6 +178,7 @@ def test_the_abort_of_a_plan_outlasts_the_loss_of_the_majority(cluster):
     assert answer.error is None
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("forced", [False, True], ids=["of a learner", "of a dropped newcomer"])
 def test_an_abort_ends_a_repeated_begin_that_corrects_an_address(cluster, forced):
     run = cluster()

@@ -36,6 +36,7 @@ def test_a_restarted_leader_may_warn_that_it_does_not_know_the_role(run):
     assert done(run, 1, **REPLACE).warnings
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("crashes", [False, True])
 def test_a_wrong_answer_is_a_violation_in_its_own_turn(run, crashes):
     """The test or the node may not live to see the next one."""

@@ -45,6 +45,7 @@ def test_a_new_leader_does_not_refuse_a_change_because_of_an_aborted_one(cluster
     done(run, 2, kind=Change.DEMOTE, id=3)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_joint", [False, True])
 def test_a_deposed_leader_does_not_refuse_a_change_because_of_an_aborted_one(cluster, is_joint):
     run = cluster()
@@ -180,6 +181,7 @@ def _ask_before_a_late_first_commit(run, **request):
     return answer
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("voters", [[2, 3, 4], [1, 2]], ids=["the same", "another"])
 def test_a_slow_new_leader_does_not_answer_by_an_aborted_change(cluster, voters):
     run = cluster(delay_ms=10.0)

@@ -190,6 +190,7 @@ def test_done_is_final_at_a_node_that_was_removed_before_the_change(cluster, com
     assert answer.error is None
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_left_out", [False, True], ids=["waiting", "left out"])
 def test_a_new_voter_that_has_not_applied_its_addition_does_not_count(cluster, is_left_out):
     run = cluster(max_size_per_msg=1, max_inflight_msgs=1)
@@ -265,6 +266,7 @@ def _ask_during_its_abort(run, **command):
     return answer
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("command", "voters"),
     [({"kind": Change.DEMOTE}, (1, 2)), ({"kind": Change.SET_ADDR, "addr": "host3"}, OLD)],

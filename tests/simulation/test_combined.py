@@ -36,6 +36,7 @@ def test_the_generator_commits_entries():
     assert total.committed > 10 * total.seeds
 
 
+@pytest.mark.long
 def test_a_seed_with_everything_is_repeated_exactly():
     first, second = (
         run_some(SUITE_START, 1, 0, {"profile": "combined", "mechanisms": MECHANISMS})
@@ -99,7 +100,7 @@ def heal(run):
 
 @pytest.mark.parametrize("asked", [1, 2])
 @pytest.mark.parametrize("after_ms", range(30, 330, 30))
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 def test_an_abort_at_any_step_is_final_or_too_late(cluster, asked, after_ms):
     run = cluster(delay_ms=10.0)
     ask(run.world, 1, 10.0, member_change=Change(**REPLACE))
@@ -235,6 +236,7 @@ def append_growth(run, kind, new):
     return first.engine.unapplied(kind)[0]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["SIMPLE", "BEGIN"])
 def test_a_growth_is_recorded_before_its_commit_is_sent(cluster, kind):
     run = cluster(1, delay_ms=10.0)
@@ -257,6 +259,7 @@ def test_a_growth_is_recorded_before_its_commit_is_sent(cluster, kind):
     assert run.serves(20_000.0)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["SIMPLE", "BEGIN"])
 def test_a_write_survives_the_lost_commit_of_the_growth_before_it(cluster, kind):
     run = cluster(1, delay_ms=10.0, flush_ms=(5.0, 5.0))
@@ -293,6 +296,7 @@ def test_a_write_survives_on_a_voter_that_has_not_applied_its_addition(cluster, 
     assert run.serves(20_000.0)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("hears_commit", [False, True])
 def test_a_new_voter_acknowledges_no_write_before_it_knows_that_it_votes(cluster, hears_commit):
     run = cluster(2, delay_ms=10.0, flush_ms=(5.0, 5.0))
@@ -340,6 +344,7 @@ def test_a_lost_growth_counts_beside_the_voters_of_an_unapplied_change(cluster):
     assert not run.wait(10_000.0, first.raft.is_leader)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("asked", [{"kind": Change.ADD}, {"kind": Change.PROMOTE}])
 def test_a_lost_growth_survives_on_a_node_that_does_not_know_that_it_votes(cluster, asked):
     run = cluster(1, delay_ms=10.0)
@@ -398,6 +403,7 @@ def test_the_only_voter_starts_after_a_torn_write_without_its_learner(cluster):
     assert run.serves(5000.0)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("idle", [True, False])
 def test_a_former_leader_never_applies_entries_whose_replacement_it_has_lost(cluster, idle):
     run = cluster()

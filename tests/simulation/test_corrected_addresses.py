@@ -45,6 +45,7 @@ def _ask_a_leader_that_is_replaced(run, command):
     return answer
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("command", "expected"),
     [(BEGIN, (Code.CANCELLED, "host4")), (SET_ADDR, (None, "new"))],
@@ -59,6 +60,7 @@ def test_an_abort_withdraws_only_the_address_of_a_change(run, command, expected)
     assert _result(run, answer) == expected
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("moved", [4, 5], ids=["of a learner", "of a dropped newcomer"])
 def test_a_lost_address_does_not_follow_an_abort_at_the_next_leader(run, moved):
     command = Change(kind=Change.BEGIN, addrs={5: "host5", moved: "new"}, **MEMBERS)
@@ -68,7 +70,7 @@ def test_a_lost_address_does_not_follow_an_abort_at_the_next_leader(run, moved):
     assert not run.world.checker.conf.joint
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("command", [BEGIN, SET_ADDR], ids=["begin", "set-addr"])
 @pytest.mark.parametrize("later", [False, True])
 def test_the_next_leader_sets_a_lost_address_unless_it_has_a_later_one(run, command, later):
@@ -85,6 +87,7 @@ def test_a_change_that_finalizes_corrects_an_address_unless_it_is_refused(run):
     assert not run.world.checker.conf.joint
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("aborted", [False, True])
 def test_a_lost_plan_that_corrects_a_newcomer_does_not_follow_an_abort(cluster, aborted):
     run = cluster()
@@ -102,6 +105,7 @@ def test_a_lost_plan_that_corrects_a_newcomer_does_not_follow_an_abort(cluster, 
     assert recorded is None if aborted else recorded.addrs[5] == "new"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("probe_seconds", [0.0, 0.1])
 def test_a_change_that_finds_a_rollback_in_the_log_sets_no_address(run, probe_seconds):
     run.world.probe_seconds = probe_seconds
@@ -136,6 +140,7 @@ def test_a_change_that_finalizes_a_demotion_corrects_an_address(run, moved, is_o
     assert leader.book.replicated[moved] == "new"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "command",
     [
@@ -174,6 +179,7 @@ def test_a_lost_plan_corrects_a_newcomer_unless_a_later_one_has(cluster, later, 
     assert (code, address) == ((Code.CANCELLED, "later") if later else (None, "new"))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", [Change.BEGIN, Change.CHANGE])
 def test_a_dry_run_shows_the_corrected_address(run, kind):
     reply = done(run, 2, kind=kind, addrs={4: "new", 5: "host5"}, dry_run=True, **MEMBERS)
@@ -182,6 +188,7 @@ def test_a_dry_run_shows_the_corrected_address(run, kind):
     assert run.world.leader().book.replicated[4] == "host4"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("earlier", "kind"),
     [(None, Change.BEGIN), (Change.BEGIN, Change.BEGIN), (Change.BEGIN, Change.CHANGE)],

@@ -7,6 +7,7 @@ from tests.simulation.test_combined import cluster
 __all__ = ["cluster"]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("compacting", [(1,), (1, 2)])
 def test_the_quorum_is_restored_without_an_election(cluster, compacting):
     run = cluster(5)

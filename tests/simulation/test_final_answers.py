@@ -131,6 +131,7 @@ def ask_the_deposed_leader(run, **request):
     return answer
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("asked", "voters"),
     [
@@ -501,6 +502,7 @@ def test_a_request_that_waits_during_the_handover_of_a_change_succeeds(cluster, 
     assert run.world.checker.conf.voters == {2, 3}
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("ends_plan", [True, False])
 def test_an_abort_that_has_rolled_back_is_not_denied(cluster, ends_plan):
     run = cluster(delay_ms=10.0)
@@ -673,6 +675,7 @@ def test_a_learner_does_not_commit_a_lost_growth_that_no_voter_has(cluster):
     assert learner.raft_log.committed == committed
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_learner", [False, True])
 def test_a_stranded_rollback_is_finished_after_an_inherited_unacknowledged_write(
     cluster, is_learner

@@ -64,6 +64,7 @@ def test_a_write_survives_the_abort_of_a_later_change(schedule):
     check_leader(schedule, "slow")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("probes", [False, True])
 def test_withheld_entries_follow_the_commit_without_a_heartbeat(cluster, probes):
     run = cluster(2, delay_ms=10.0, flush_ms=(5.0, 5.0), max_inflight_msgs=2)
@@ -95,6 +96,7 @@ def test_a_lagging_voter_does_not_show_its_addition_as_aborted(cluster):
     assert (phase_of(new.engine, new.planned), new.raft.promotable()) == ("leaving", True)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("since", ["nothing", "election", "replaced"])
 def test_the_last_compacted_entry_stands_for_a_compacted_growth(cluster, since):
     run = cluster(1)

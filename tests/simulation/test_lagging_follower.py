@@ -39,6 +39,7 @@ def lagging_under(run, monkeypatch, leader):
     return view
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("leader", [1, 5])
 def test_it_takes_no_clients(cluster, monkeypatch, leader):
     run = cluster(4)
@@ -47,6 +48,7 @@ def test_it_takes_no_clients(cluster, monkeypatch, leader):
     assert why_not_serving(view.facts()).cause is Cause.CATCHING_UP
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("leader", [1, 5])
 def test_it_has_no_leader_and_still_lags_when_the_leader_dies(cluster, monkeypatch, leader):
     run = cluster(4)

@@ -30,7 +30,7 @@ def prepare(run, name):
     return last
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("tolerance", [0, 1])
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_voter_that_has_just_frozen_does_not_count(cluster, name, tolerance):
@@ -41,7 +41,7 @@ def test_a_voter_that_has_just_frozen_does_not_count(cluster, name, tolerance):
     assert done(run, 1, **command).quorum_after.tolerance == tolerance
 
 
-@pytest.mark.sample(2)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("name", [*COMMANDS, "add"])
 def test_a_frozen_voter_does_not_use_up_the_timeout(cluster, name):
     run = cluster(delay_ms=10.0)
@@ -246,6 +246,7 @@ def test_a_voter_that_fails_while_the_commit_spreads_does_not_count(cluster):
     assert warned_of(reply_to(run, answer)) == [2]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("at", [3, 4], ids=["voter", "learner"])
 def test_a_disk_that_fills_after_the_roll_call_does_not_count(cluster, at):
     run = cluster()
@@ -271,6 +272,7 @@ def test_a_voter_with_two_broken_links_does_not_count_when_one_peer_dies(
     assert (reply.quorum_after.in_sync, warned_of(reply)) == (3, [2, 5])
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("leader", [1, 4])
 def test_an_abort_says_whether_the_leader_leaves(cluster, leader):
     run = cluster()

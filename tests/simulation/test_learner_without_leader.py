@@ -19,6 +19,7 @@ def joint_without_new_majority(cluster):
     return run
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("campaign", [False, True])
 def test_an_abort_through_a_learner_needs_no_leader(cluster, campaign):
     reply = done(joint_without_new_majority(cluster), 3, kind=Change.ABORT, campaign=campaign)

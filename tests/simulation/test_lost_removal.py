@@ -242,6 +242,7 @@ def test_the_voters_learn_of_the_commit_from_a_removed_node(cluster, down):
     assert run.serves(10_000.0)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("informed", [{3}, {3, 4}])
 def test_an_incomplete_voter_waits_only_for_a_removed_one_that_can_be_elected(cluster, informed):
     run = cluster(max(informed))
@@ -359,6 +360,7 @@ def test_incomplete_voters_wait_for_a_dead_one_only_if_it_is_demoted(cluster, le
         assert run.serves(20_000.0)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("incomplete", [{3}, {2, 3}])
 def test_old_reports_do_not_show_a_loss(cluster, incomplete):
     run = cluster(4)

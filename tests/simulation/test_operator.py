@@ -159,6 +159,7 @@ def test_following_the_advice_ends_with_a_serving_cluster(cluster, state, handic
 # -- What a change waits for -----------------------------------------------------------------------
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("holds_version", [0, 1], ids=["roll_call", "older_members"])
 def test_new_voters_that_do_not_reach_each_other_are_waited_for(cluster, holds_version):
     run = cluster(holds_version=holds_version)
@@ -245,6 +246,7 @@ def test_a_cluster_with_full_disks_can_move_to_other_hosts(cluster):
     assert run.serves(2 * run.election_ms)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("handicap", "words"),
     [
@@ -283,6 +285,7 @@ def test_a_new_leader_first_applies_the_entries_in_its_log(cluster):
     assert (list(reply.before.learners), list(reply.after.learners)) == ([4], [1, 4])
 
 
+@pytest.mark.long
 def test_a_member_that_was_heard_over_a_one_way_link_is_not_said_to_run_for_ever(cluster):
     run = cluster()
 
@@ -296,6 +299,7 @@ def test_a_member_that_was_heard_over_a_one_way_link_is_not_said_to_run_for_ever
     assert run.wait(10_000.0, lambda: not is_said_to_run())
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("unsafe", [False, True])
 def test_a_leader_that_hears_of_later_members_takes_no_further_step(cluster, unsafe):
     run = cluster()

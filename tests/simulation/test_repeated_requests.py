@@ -324,6 +324,7 @@ def test_a_repeated_add_is_not_denied_after_an_abort_that_came_too_late(cluster,
     assert second.error is None or second.error.outcome is Outcome.UNKNOWN
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("seconds", [0.1, 60.0])
 def test_a_repeated_request_is_not_denied_while_its_plan_is_in_flight(cluster, seconds):
     run = cluster(2, delay_ms=10.0)
@@ -362,6 +363,7 @@ def test_a_repeated_request_is_not_denied_after_a_successor_has_completed_its_ch
     assert repeat_at_a_deaf_leader(run, 1, 30.0, aborts=True).error.outcome is Outcome.UNKNOWN
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("seconds", "aborts"), [(30.0, True), (0.3, False)])
 def test_a_repeated_request_is_not_denied_by_a_leader_that_has_inherited_its_plan(
     cluster, seconds, aborts

@@ -44,6 +44,7 @@ def test_a_member_is_not_given_the_advice_for_its_removed_leader(cluster):
     assert ["stop this node" in str(status) for status in statuses] == [True, False]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("campaign", [False, True])
 def test_an_abort_ends_when_its_node_hears_of_its_removal(cluster, campaign):
     run = cluster()
@@ -84,6 +85,7 @@ def test_a_finalize_ends_at_a_newcomer_that_missed_the_abort(cluster):
     assert answer.error.code == Code.CANCELLED
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("body", ["leases", "progress", "verify"])
 def test_a_request_that_is_relayed_to_a_removed_leader_may_be_retried(cluster, body):
     run = cluster()
@@ -108,6 +110,7 @@ def test_the_live_page_does_not_take_a_refusal_for_the_progress(cluster):
     assert "progress" not in summary["members"][0]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("target", "code"), [(4, Code.NOT_PROMOTABLE), (5, Code.UNKNOWN_MEMBER)])
 def test_a_removed_leader_does_not_refuse_a_transfer_by_its_old_members(cluster, target, code):
     run = cluster()

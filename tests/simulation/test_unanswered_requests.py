@@ -53,6 +53,7 @@ def test_a_refused_campaign_does_not_deny_an_earlier_attempt(cluster):
     assert "being finalized" in answer.error.message
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("asked", [1, 2])
 def test_a_request_ends_at_its_timeout_while_another_one_is_checked(cluster, asked):
     run = cluster()
@@ -80,6 +81,7 @@ def test_a_new_leader_does_not_claim_that_a_change_is_in_progress(cluster):
     assert "repeat the command" in error.hint
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("asked", [4, 6], ids=["new_voter", "learner"])
 def test_a_node_that_cannot_campaign_has_an_old_voter_abort(cluster, asked):
     run = cluster()
@@ -193,6 +195,7 @@ def test_an_abort_is_not_refused_by_a_lagging_voter_that_still_names_a_dead_lead
     assert change(run, 4, kind=Change.ABORT).error.code == Code.NO_QUORUM
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("no_forward", [False, True])
 def test_a_campaign_is_left_to_the_old_voters_that_lack_the_finalize(cluster, no_forward):
     run = cluster()
@@ -253,6 +256,7 @@ def _force_with_a_failing_handover(run):
     assert run.wait(1000.0, lambda: leader.lead_transferee == 4)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_aborted", [False, True], ids=["finalized", "aborted"])
 def test_a_finalize_during_a_forced_handover_is_not_recorded(cluster, is_aborted):
     run = cluster(4)
@@ -268,6 +272,7 @@ def test_a_finalize_during_a_forced_handover_is_not_recorded(cluster, is_aborted
         assert answer.response.member_change.after.voters == [2, 3, 4]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "command",
     [{"kind": Change.FINALIZE}, {"kind": Change.CHANGE, "voters": [1, 2], "learners": [3, 4]}],
@@ -289,6 +294,7 @@ def test_a_second_finalize_is_not_denied_after_a_reversal(cluster, monkeypatch, 
     assert (second.error.code, second.error.outcome) == (Code.CANCELLED, Outcome.UNKNOWN)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("asked", [1, 2])
 def test_a_finalize_does_not_count_the_successor_of_a_failed_handover(cluster, asked):
     run = cluster(4)

@@ -75,6 +75,7 @@ class Changes(Threads):
                 client.kv.put("small/000", "changed")
 
 
+@pytest.mark.long
 def test_clients_of_all_kinds_leave_nothing(cluster):
     with leaving_nothing(cluster[1]), Changes(cluster[2]):
         for _ in range(12):  # A worker chooses among the protocols at random.

@@ -19,18 +19,16 @@ def test_every_place_is_tortured() -> None:
     assert sorted(tortured) == sorted({**PLACES, **CHANGES})
 
 
-LONG = pytest.mark.long
-
-
-# Each place also has a test of its own in tests/daemon, so here one stands for all.
+# For `make test`, each place has a quicker test in tests/daemon.
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "place"),
     [
-        *(pytest.param(Crash, place, marks=LONG) for place in Crash.PLACES),
-        pytest.param(CrashMaking, "compact.written", marks=LONG),
-        pytest.param(CrashInstalling, "snapshot.staged", marks=LONG),
-        pytest.param(CrashInstallingMembers, "snapshot.installed", marks=LONG),
-        pytest.param(CrashChanging, "begin.applied", marks=LONG),
+        *((Crash, place) for place in Crash.PLACES),
+        (CrashMaking, "compact.written"),
+        (CrashInstalling, "snapshot.staged"),
+        (CrashInstallingMembers, "snapshot.installed"),
+        (CrashChanging, "begin.applied"),
         (CrashChanging, "rollback.durable"),
     ],
 )

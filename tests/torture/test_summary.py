@@ -55,6 +55,7 @@ def test_a_run_without_a_whole_round_promises_nothing() -> None:
     assert list(failed.lines())[-1].startswith("1 rounds failed")
 
 
+@pytest.mark.long
 def test_a_round_that_fails_leaves_its_remains(tmp_path: Path) -> None:
     class Failing(Round):
         def next_faults(self, number: int) -> Sequence[type[Fault]]:

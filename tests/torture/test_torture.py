@@ -9,13 +9,15 @@ from tests.torture.jobs import check_marks
 from tests.torture.kinds import KINDS
 from tests.torture.round import Round
 
+EVERYTHING = {kind.kind for kind in KINDS}
 ROUNDS = [
     pytest.param(1, 15.0, {"kill", "crash"}, id="kills", marks=pytest.mark.long),
     pytest.param(2, 15.0, {"net", "transfer"}, id="links", marks=pytest.mark.long),
     pytest.param(3, 15.0, {"member", "transfer"}, id="membership", marks=pytest.mark.long),
     pytest.param(4, 15.0, {"pause", "snapshot", "kill"}, id="pauses", marks=pytest.mark.long),
     pytest.param(7, 30.0, {"wrong", "noise"}, id="wrong data", marks=pytest.mark.long),
-    pytest.param(5, 40.0, {kind.kind for kind in KINDS}, id="everything"),
+    pytest.param(5, 40.0, EVERYTHING, id="everything", marks=pytest.mark.long),
+    pytest.param(5, 12.0, EVERYTHING, id="everything, briefly"),
 ]
 
 

@@ -43,6 +43,7 @@ def ports() -> Iterator[Ports]:
 # --- real clients -----------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_keys_with_etcd3gw_on_every_member(ports: Ports) -> None:
     one, two, three = (ports.client(node_id) for node_id in (1, 2, 3))
     for number, client in enumerate((one, two, three)):
@@ -65,6 +66,7 @@ def test_keys_with_etcd3gw_on_every_member(ports: Ports) -> None:
     assert one.status()["leader"] == str(ports.cluster.leader())
 
 
+@pytest.mark.long
 def test_leases_and_locks_with_etcd3gw(ports: Ports) -> None:
     one, two = ports.client(1), ports.client(2)
     lease = one.lease(ttl=4)
@@ -231,6 +233,7 @@ def test_another_ca_for_clients_is_used_without_a_restart(ports: Ports) -> None:
     assert version("client-reader") == 200
 
 
+@pytest.mark.long
 def test_writes_are_in_the_log_without_their_values(ports: Ports) -> None:
     for number in range(50):
         ports.post("kv/put", {"key": b64(f"audit/{number}"), "value": b64("confidential")})

@@ -41,6 +41,7 @@ def way(cluster, request):
     return cluster.by(request.param)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("run", [asyncio.run, run_in_uvloop], ids=["asyncio", "uvloop"])
 def test_a_thousand_puts_at_once_succeed(way, run: Run) -> None:
     async def main() -> None:
@@ -62,6 +63,7 @@ def test_a_client_serves_one_event_loop_after_another(way) -> None:
     assert [run(status()) for run in (asyncio.run, run_in_uvloop, asyncio.run)] == [1, 1, 1]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["blocking", "asyncio"])
 def test_after_a_fork_parent_and_child_get_their_own_answers(way, kind: str) -> None:
     """As in a web server that loads the application before it forks its workers."""
@@ -103,6 +105,7 @@ def test_after_a_fork_parent_and_child_get_their_own_answers(way, kind: str) -> 
     assert [os.waitpid(child, 0)[1] for child in children] == [0, 0, 0]
 
 
+@pytest.mark.sample(1)
 def test_threads_share_a_client(way) -> None:
     with way.client(Client) as client, ThreadPoolExecutor(8) as threads:
         names = [f"thread/{n}" for n in range(200)]
@@ -130,6 +133,7 @@ def test_reading_a_range_and_watching_from_there_misses_nothing(way) -> None:
         assert absent.revision == change.kv.mod_revision
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("size", [2_200_000, 5_000_000, 9_000_000])
 def test_only_the_value_that_is_too_large_is_refused(way, size: int) -> None:
     async def main() -> list[Any]:
@@ -291,6 +295,7 @@ def test_the_timeout_of_a_watch_counts_from_its_last_change(way):
         assert waiting.exception().code is Code.TIMEOUT
 
 
+@pytest.mark.sample(1)
 def test_many_watches_share_connections_and_slow_readers_miss_nothing(way, monkeypatch):
     monkeypatch.setattr("raftwire._transport._link._INBOX_MAX", 2)
 

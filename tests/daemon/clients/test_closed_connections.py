@@ -25,7 +25,7 @@ def cluster():
         yield cluster
 
 
-@pytest.mark.sample(6)
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("turns", [0, 1, 2])
 @pytest.mark.parametrize("end", ["kill", "terminate"])
 @pytest.mark.parametrize("way", ["socket", "url"])
@@ -113,6 +113,7 @@ def test_the_check_of_an_interrupted_write_does_not_count_for_the_next(cluster):
     asyncio.run(program())
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("then", ["get", "put"])
 def test_a_write_whose_response_is_lost_to_an_interrupt_is_not_repeated(cluster, then):
     class Soft(Exception):

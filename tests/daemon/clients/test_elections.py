@@ -190,6 +190,7 @@ def test_with_asyncio(single):
     assert asyncio.run(main()) == [None, "a", "b", None]
 
 
+@pytest.mark.long
 def test_an_observer_outlasts_a_restart_of_all_members():
     with running_cluster(3) as cluster, cluster.client(timeout=DEADLINE) as client:
         first = claim(client, "restart", "a")
@@ -258,6 +259,7 @@ def test_a_reader_may_change_the_pair_that_it_has_observed(client):
         assert next(leaders) is None
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_async", [False, True])
 def test_compactions_do_not_restart_the_timeout_of_an_observer(client, monkeypatch, is_async):
     take_reply, give_up_at = Leaders.take, time.monotonic() + DEADLINE

@@ -26,6 +26,7 @@ def as_django_does(coroutine):
     return pytest.importorskip("asgiref.sync").async_to_sync(asyncio.wait_for)(coroutine, DEADLINE)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize(
     "run", [asyncio.run, run_in_uvloop, as_django_does], ids=["asyncio", "uvloop", "asgiref"]

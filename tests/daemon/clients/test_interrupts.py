@@ -95,6 +95,7 @@ def check_free(client, name, points):
 sampled = pytest.mark.parametrize("every", [7, pytest.param(1, marks=pytest.mark.long)])
 
 
+@pytest.mark.sample(1)
 @sampled
 @pytest.mark.parametrize("use", [with_statement, acquire_and_release])
 def test_at_each_point_of_a_lock(client, use, every):
@@ -206,6 +207,7 @@ def test_at_each_point_in_a_task(client, single, kind, every):
     asyncio.run(main())
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("greets", [False, True])
 def test_a_shared_connection_serves_the_next_call(client, single, greets):
     client.kv.get("k")
@@ -315,6 +317,7 @@ for error in (TimeoutError, TimeoutError("too slow")):
 """
 
 
+@pytest.mark.long
 def test_a_timeout_of_gevent_may_raise_what_a_socket_does(client, single):
     with client.lock("gevent", ttl=TTL):
         assert under_gevent(GEVENT_TIMEOUT, single) == ""

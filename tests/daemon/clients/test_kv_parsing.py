@@ -272,6 +272,7 @@ assert "this is not a KvCommand" in tests.refusal_of(deep)
 """
 
 
+@pytest.mark.long
 def test_a_program_that_has_lifted_the_limit_of_depth_reads_commands_alike():
     pytest.importorskip("google._upb._message")
     subprocess.run([sys.executable, "-c", WITHOUT_LIMIT], check=True, cwd=Path(__file__).parents[3])

@@ -16,6 +16,7 @@ def fill(client):
     assert not any(each.error for each in client.propose_many(commands, state_machine="kv"))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("fenced", [False, True])
 def test_keys_that_are_put_after_the_first_batch_stay(client, fenced):
     later = [b"big/15000", b"big/15001", b"big/20000x", b"big/z"]

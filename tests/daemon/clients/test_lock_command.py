@@ -85,6 +85,7 @@ WAYS_OUT = [
 ]
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(("end", "status"), WAYS_OUT)
 def test_no_process_runs_beside_the_next_holder(cluster, tmp_path, end, status):
     node, name = cluster[cluster.follower()], tmp_path.name

@@ -107,6 +107,7 @@ CASES = {
 }
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("case", CASES)
 def test_the_command_inherits_the_same(run, case):
     prepare, variables = CASES[case]

@@ -50,6 +50,7 @@ with Client(sys.argv[1]) as client, client.elect("job", "first", ttl=1) as held:
 """
 
 
+@pytest.mark.long
 def test_a_lock_ends_with_its_holder(cluster: Cluster) -> None:
     process = subprocess.Popen(
         [sys.executable, "-c", HOLDER, sockets(cluster)[0]],
@@ -209,6 +210,7 @@ def ctl(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.long
 def test_a_command_runs_while_its_lock_is_held(cluster: Cluster) -> None:
     script = f"{sys.executable} -m raftctl -s {sockets(cluster)[1]} elect chief; exit 3"
     ran = ctl(cluster, "elect", "chief", "--value", "alpha", "--", "sh", "-c", script)
@@ -273,6 +275,7 @@ def test_leases_and_transactions_at_the_command_line(cluster: Cluster) -> None:
     ctl("kv", "txn", "--if", "seat is free", expect=2)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("end", ["lost", "killed"])
 def test_no_process_of_a_command_outlives_its_lock(cluster: Cluster, end: str) -> None:
     script = "(echo started; sleep 40; echo too late); true"
@@ -479,6 +482,7 @@ def test_another_thread_ends_a_wait(way, how):
         client.close()
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("how", ["cancel", "close", "task"])
 def test_another_task_ends_a_wait(way, how):
     async def main(other):
@@ -608,6 +612,7 @@ with client.lease(3600):
 """
 
 
+@pytest.mark.long
 @pytest.mark.skipif(
     api_implementation.Type() == "python",
     reason="gevent's patching fails at the dead weak proxies in that back end's descriptors",
@@ -617,6 +622,7 @@ def test_gevent_may_patch_after_the_import(single):
     subprocess.run([sys.executable, "-c", PATCHED_LATE, single], env=environment(), check=True)
 
 
+@pytest.mark.sample(1)
 def test_greenlets_hold_locks(way):
     options = json.dumps(way.options, default=str)
     ran = subprocess.run(

@@ -56,6 +56,7 @@ def check_all_end(nexts):
         assert raised.value.code == Code.CLUSTER_MISMATCH
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("old_writes", "new_writes"), [(20, 0), (0, 20)])
 def test_a_new_cluster_with_the_same_id_ends_them(old_writes, new_writes):
     with running_cluster(1, "--state-machine", "kv") as cluster:
@@ -160,6 +161,7 @@ def test_they_wait_at_a_member_that_lags_and_has_no_quorum():
             assert values == [b"later"] * 4
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("version", "old_entries"), [(4, 0), (1, 30)])
 def test_a_new_cluster_that_has_compacted_its_history_ends_an_observer(version, old_entries):
     options = "--state-machine", "kv", "--max-cluster-version", str(version)

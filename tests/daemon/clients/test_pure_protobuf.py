@@ -20,6 +20,7 @@ MALFORMED_PUTS = (
 )
 
 
+@pytest.mark.long
 def test_a_string_that_is_not_utf_8_is_refused_alike():
     with Cluster(2, "--state-machine", "kv") as cluster:
         cluster[1].variables["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
@@ -47,6 +48,7 @@ def test_odd_encodings_are_applied_alike():
         raftctl("verify", node=cluster[1])
 
 
+@pytest.mark.long
 def test_a_member_change_with_an_odd_unknown_field_stops_no_member():
     with Cluster(2, "--state-machine", "kv") as cluster:
         cluster[2].variables["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"

@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 from tests.harness.processes import DEADLINE, Cluster, environment
 
 PURE = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
@@ -20,6 +22,7 @@ with raftwire.Client(sys.argv[1], timeout=30) as client, client.lock("pure") as 
 """
 
 
+@pytest.mark.long
 def test_the_daemon():
     with Cluster(1) as cluster, cluster.client(timeout=DEADLINE) as client:
         cluster[1].variables |= PURE

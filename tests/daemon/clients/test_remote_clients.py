@@ -113,6 +113,7 @@ def prefers_the_leader(ask, cluster):
 # ---- finding members -----------------------------------------------------------------------------
 
 
+@pytest.mark.sample(1)
 def test_writes_go_to_the_leader_and_status_to_the_given_node(cluster, connect):
     follower = cluster.follower()
     ask = connect(cluster.url(follower), **cluster.files)
@@ -124,6 +125,7 @@ def test_writes_go_to_the_leader_and_status_to_the_given_node(cluster, connect):
         assert pinned.client.last.node == follower
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("how", ["dead", "hung"])
 def test_calls_locks_and_watches_continue_on_learned_members(cluster, connect, how):
     leader = cluster.leader()
@@ -141,6 +143,7 @@ def test_calls_locks_and_watches_continue_on_learned_members(cluster, connect, h
         wait_for("the holder to be told", lambda: not lock.locked())
 
 
+@pytest.mark.sample(1)
 def test_an_idle_connection_that_died_leaves_no_unknown_outcome(cluster, connect):
     follower = cluster.follower()
     ask = connect(cluster.url(follower), discover=False, **cluster.files)
@@ -150,6 +153,7 @@ def test_an_idle_connection_that_died_leaves_no_unknown_outcome(cluster, connect
     assert ask(lambda client: client.kv.put("k", "no key")).succeeded
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("how", ["dead", pytest.param("hung", marks=pytest.mark.long)])
 def test_behind_a_load_balancer_with_unreachable_advertisements(connect, how):
     with (
@@ -189,6 +193,7 @@ def test_a_removed_member_is_left(connect):
             pinned.next(stranded)
 
 
+@pytest.mark.sample(1)
 def test_an_endpoint_of_another_cluster_is_refused(plain, connect):
     address = f"127.0.0.1:{free_port()}"
     with running_cluster(1, "--client-listen", address, "--insecure-clients") as own:

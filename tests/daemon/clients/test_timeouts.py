@@ -215,6 +215,7 @@ def test_no_node_runs(members):
     check(run_all(members.calls(1), TIMEOUT), TIMEOUT, refused(Code.CONNECT))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("timeout", "election_timeout"), [(0.3, HOLDING), (TIMEOUT, 0.2)])
 def test_one_member_of_a_new_cluster_runs(members, monkeypatch, timeout, election_timeout):
     """The node may hold a request for longer than its timeout, or for a small part of it."""
@@ -324,6 +325,7 @@ def test_the_majority_has_gone(members):
     check(run_all(members.calls(1), TIMEOUT), TIMEOUT, refused(Code.NO_QUORUM))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("before", [(), (1,)], ids=["none runs", "one runs"])
 def test_calls_wait_for_the_cluster_to_start(members, before):
     def start_late():
@@ -337,6 +339,7 @@ def test_calls_wait_for_the_cluster_to_start(members, before):
     check_served(results, members.nodes[1].client, term=1)
 
 
+@pytest.mark.long
 def test_calls_wait_through_a_restart_of_all_daemons():
     with running_cluster(3) as cluster, cluster.client(timeout=DEADLINE) as client:
         client.kv.put("k", "v")
@@ -384,6 +387,7 @@ def test_the_followers_freeze_under_a_leader_that_takes_the_writes():
     check(results, 1.0, lambda name: unsent(name) if is_read(name) or "Object" in name else sent)
 
 
+@pytest.mark.long
 def test_a_timeout_of_zero_does_not_blame_a_working_leader():
     with running_cluster(3, "--election-timeout", "5s") as cluster:
         codes = set()

@@ -233,6 +233,7 @@ FIRST: dict[str, tuple[Bytes, str]] = {
 }
 
 
+@pytest.mark.sample(19)
 @pytest.mark.parametrize("name", FIRST)
 def test_bad_first_bytes(target: Target, name: str) -> None:
     make, reason = FIRST[name]
@@ -567,6 +568,7 @@ REQUESTS: dict[str, tuple[bytes, str, bool]] = {
 }  # fmt: skip
 
 
+@pytest.mark.sample(16)
 @pytest.mark.parametrize("name", REQUESTS)
 def test_a_bad_request(target: Target, name: str) -> None:
     data, code, closes = REQUESTS[name]

@@ -67,6 +67,7 @@ with GrpcClient(sys.argv[1], [Path(name) for name in sys.argv[2:]]) as client:
 """In a process of its own, because one that has used grpcio cannot fork."""
 
 
+@pytest.mark.long
 def test_one_limit_holds_for_all_protocols_and_each_names_it():
     with TlsCluster(1, "--max-clients", "8") as cluster, contextlib.ExitStack() as stack:
         cluster.start()
@@ -162,6 +163,7 @@ def with_memory(megabytes):
         yield cluster[1], lambda: http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE)
 
 
+@pytest.mark.long
 def test_a_memory_limit_admits_fewer_clients_and_is_named():
     with with_memory(128) as (node, connect), contextlib.ExitStack() as stack:
         operator = stack.enter_context(node.client(DEADLINE))
@@ -202,6 +204,7 @@ with raftd.BlockingNode(1, {1: sys.argv[1]}, data_dir="data", admin_socket="admi
 """
 
 
+@pytest.mark.long
 def test_an_embedded_node_keeps_a_reserve_beside_the_files_of_its_program(tmp_path):
     command = [*with_open_files(256), sys.executable, "-c", EMBEDDED, f"127.0.0.1:{free_port()}"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}

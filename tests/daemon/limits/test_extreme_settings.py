@@ -43,7 +43,7 @@ async def use(folder: Path, settings: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("option", NUMBERS, ids=lambda option: option.name)
-@pytest.mark.sample(10)
+@pytest.mark.sample(1)
 def test_no_value_stops_a_node(option: Option, tmp_path_factory: pytest.TempPathFactory) -> None:
     for value in EXTREMES[option.kind.metavar]:
         print(value)

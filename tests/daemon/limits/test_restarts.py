@@ -51,6 +51,7 @@ async def measured(member):
     return member
 
 
+@pytest.mark.long
 @cluster_test(compact_trailing_bytes="1MiB")
 async def test_the_size_of_the_log(nodes):
     for _ in range(10):

@@ -38,6 +38,7 @@ def has_applied(node, index):
     return (status := node.status()) is not None and status.applied >= index
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("by", "kbit", "sizes"),
     [

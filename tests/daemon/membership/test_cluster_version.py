@@ -73,6 +73,7 @@ def test_a_learner_holds_the_version_back():
             client.kv.put("a", "1")
 
 
+@pytest.mark.long
 def test_log_and_kv_share_a_cluster_through_a_crash_and_a_snapshot():
     with Cluster(3) as cluster:
         cluster.start()

@@ -97,6 +97,7 @@ def test_begin_and_finalize_as_the_manual_writes_it(cluster: Cluster, leader: in
         assert "a new id" in refused(client, Code.REMOVED_MEMBER, "add", **back).hint
 
 
+@pytest.mark.long
 def test_no_request_makes_a_dead_node_a_voter(cluster: Cluster) -> None:
     """A new voter must run and hold the log, for every kind of request."""
     nowhere = f"127.0.0.1:{free_port()}"
@@ -149,6 +150,7 @@ def test_no_request_makes_a_dead_node_a_voter(cluster: Cluster) -> None:
         same_configuration(cluster, (1, 2, 4), voters=[1, 2, 4])
 
 
+@pytest.mark.long
 def test_a_change_survives_its_leader_and_its_caller(cluster: Cluster) -> None:
     join(cluster, 4)
     lead(cluster, 2)
@@ -214,6 +216,7 @@ def test_addresses_are_checked_and_a_wrong_one_is_corrected(cluster: Cluster) ->
     assert linked(cluster, leader)
 
 
+@pytest.mark.long
 def test_a_learner_that_lags_is_not_promoted_before_it_has_caught_up(cluster: Cluster) -> None:
     join(cluster, 4)
     done(ctl(cluster, 1, "member", "add-learner", "4"), "ADDED 4 as a learner")
@@ -229,6 +232,7 @@ def test_a_learner_that_lags_is_not_promoted_before_it_has_caught_up(cluster: Cl
     same_configuration(cluster, (1, 2, 3, 4), voters=[1, 2, 3])
 
 
+@pytest.mark.long
 def test_one_to_five_to_others_and_back_to_one() -> None:
     with running_cluster(1) as cluster:
         join(cluster, 2, 3, 4, 5, contacts=(1,))
@@ -270,6 +274,7 @@ def test_learners_that_a_change_does_not_name_stay(cluster: Cluster) -> None:
         assert (list(now.voters), list(now.learners)) == ([1], [])
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("which", ["leader", "follower"])
 def test_an_address_can_be_changed(patient: Cluster, which: str) -> None:
     """No connection breaks, so no write has an unknown outcome."""
@@ -292,6 +297,7 @@ def test_an_address_can_be_changed(patient: Cluster, which: str) -> None:
         assert "peer unreachable" not in said, said
 
 
+@pytest.mark.long
 def test_a_node_that_lags_behind_a_change_votes_for_a_member_it_does_not_know(
     cluster: Cluster,
 ) -> None:
@@ -326,6 +332,7 @@ def links(node: Node, peer_id: int) -> list[str]:
     ]
 
 
+@pytest.mark.long
 def test_an_interrupted_command_leaves_the_change_to_the_cluster(cluster: Cluster) -> None:
     join(cluster, 4)
     leader = cluster[cluster.leader()]

@@ -27,6 +27,7 @@ def leaderless(cluster: Cluster, node_id: int) -> bool:
     return status is not None and status.leader == 0
 
 
+@pytest.mark.long
 def test_abort_at_a_node_whose_log_is_too_short_to_be_elected() -> None:
     with running_cluster() as cluster:
         join(cluster, 4, 5)
@@ -46,6 +47,7 @@ def test_abort_at_a_node_whose_log_is_too_short_to_be_elected() -> None:
         same_configuration(cluster, (1, 3), voters=[1, 2, 3])
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("leader_dies", [False, True])
 def test_abort_when_the_new_majority_is_dead(leader_dies: bool) -> None:
     with running_cluster() as cluster:

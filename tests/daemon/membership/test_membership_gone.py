@@ -5,6 +5,8 @@ from __future__ import annotations
 import shutil
 import signal
 
+import pytest
+
 from raftwire import Code
 from raftwire.errors import ExitCode
 from tests.daemon.membership.reshaping import SECONDS, change, ctl, join, role, same_configuration
@@ -67,6 +69,7 @@ def refused_start(node: Node, code: Code, *words: str) -> None:
     assert "candidate" not in text
 
 
+@pytest.mark.long
 def test_removed_nodes_start_no_election_also_after_a_restart() -> None:
     with running_cluster(5) as cluster:
         gone = cluster.leader()
@@ -129,6 +132,7 @@ def test_a_node_disconnects_a_member_that_was_added_and_removed_while_it_was_dow
             assert peer.hello(peer.connect()).code == Code.REMOVED_MEMBER
 
 
+@pytest.mark.long
 def test_a_wiped_member_is_refused_and_does_not_vote() -> None:
     with running_cluster() as cluster:
         with cluster.client(timeout=30.0) as client:

@@ -17,6 +17,7 @@ def test_every_place_and_item_is_in_the_table() -> None:
 
 
 # `make matrix` runs all cells.
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("item", "role"), [("57w", "new"), ("65d", "leader")])
 def test_kill_9_during_a_change(item: str, role: str) -> None:
     assert run(item, role)

@@ -25,6 +25,7 @@ def move(node: Node) -> str:
     return node.address
 
 
+@pytest.mark.long
 def test_a_cluster_serves_after_all_its_addresses_have_changed() -> None:
     with running_cluster() as cluster:
         with cluster.client() as client:
@@ -46,6 +47,7 @@ def test_a_cluster_serves_after_all_its_addresses_have_changed() -> None:
         assert data == [b"before"]
 
 
+@pytest.mark.long
 def test_a_member_announces_its_new_address() -> None:
     with running_cluster() as cluster:
         leader = cluster.leader()
@@ -62,6 +64,7 @@ def test_a_member_announces_its_new_address() -> None:
         cluster.check_equal()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("learners", ["1,3", "3"], ids=["through a member", "through --peers"])
 def test_a_member_that_moved_finds_a_leader_that_joined_while_it_was_away(learners: str) -> None:
     with running_cluster() as cluster:
@@ -92,6 +95,7 @@ def test_no_answer_names_a_leader_that_has_just_died() -> None:
             assert f"node {leader} leads" not in client.wait("leader").detail
 
 
+@pytest.mark.long
 def test_a_majority_without_data_founds_no_second_cluster() -> None:
     with running_cluster() as cluster:
         with cluster.client() as client:

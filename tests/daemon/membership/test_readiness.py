@@ -22,6 +22,7 @@ def causes(node):
     return [reason.cause for reason in health(node).health.reasons]
 
 
+@pytest.mark.long
 def test_a_member_that_receives_a_snapshot_does_not_count():
     with Watched(3, "--state-machine", "kv", "--snapshot-rate", "64KiB") as cluster:
         cluster.start()
@@ -82,6 +83,7 @@ def test_a_member_that_receives_a_snapshot_does_not_count():
         assert health(cluster[3]).health.tolerance == 1
 
 
+@pytest.mark.long
 def test_voters_that_do_not_reach_each_other_tolerate_no_failure(rng):
     with Scene(3, rng) as scene:
         scene.start()

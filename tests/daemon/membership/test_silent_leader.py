@@ -47,6 +47,7 @@ def lose_quorum_during_snapshot(cluster):
     wait_for("node 1 to step down", lambda: not cluster[1].status().leader)
 
 
+@pytest.mark.long
 def test_an_abort_through_a_learner_that_still_receives_a_snapshot(cluster):
     begin(cluster)
     cluster.catch_up()
@@ -73,6 +74,7 @@ def test_a_newcomer_without_a_leader_refers_to_the_members(cluster):
         assert "on a member" in wait_for("a refusal for lack of a leader", refusal).hint
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("misses_abort", [False, True])
 def test_a_node_that_an_abort_has_dropped_asks_to_be_added_again(cluster, misses_abort):
     begin(cluster)
@@ -105,6 +107,7 @@ flush.Flusher._flush, loop.INLINE_SECONDS_MAX = hang, -1
 """
 
 
+@pytest.mark.long
 def test_a_voter_that_has_yet_to_apply_a_change_gives_up_on_its_leader(cluster):
     raftctl("member", "promote", "2", "--wait", node=cluster[1])
     cluster.catch_up([1, 2])

@@ -51,6 +51,7 @@ def test_every_alert_links_to_its_section_of_the_manual() -> None:
     }
 
 
+@pytest.mark.long
 @needs("promtool")
 def test_alerts_fire_on_the_metrics_of_a_real_cluster(tmp_path: Path) -> None:
     """Each test repeats one scrape of a real node for half an hour."""
@@ -197,6 +198,7 @@ def shell(script: str, folder: Path) -> None:
     subprocess.run(["sh", "-ec", script], cwd=folder, env=environ, check=True)
 
 
+@pytest.mark.long
 def test_the_manifests_of_kubernetes(tmp_path: Path) -> None:
     text = (DEPLOY / "kubernetes" / "raftd.yaml").read_text()
     members, clients, budget, stateful = yaml.safe_load_all(text)

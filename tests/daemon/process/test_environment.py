@@ -72,6 +72,7 @@ def test_variables_that_kubernetes_sets_are_ignored() -> None:
     assert load({"node_id": "1", "peers": "1=127.0.0.1:1"}, environ).node_id == 1
 
 
+@pytest.mark.long
 def test_each_line_in_the_journal_has_its_priority(tmp_path: Path) -> None:
     """systemd names the journal in JOURNAL_STREAM if it is the standard error."""
     file = tmp_path / "journal"
@@ -147,6 +148,7 @@ def test_commands_of_root_keep_the_owner_of_the_data(tmp_path: Path) -> None:
         assert {path.stat().st_uid for path in new.rglob("*")} == {65534}
 
 
+@pytest.mark.long
 @ROOT_ONLY
 def test_unreadable_settings_are_reported_in_one_line(tmp_path: Path) -> None:
     file = tmp_path / "1.toml"

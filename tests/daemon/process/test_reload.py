@@ -40,6 +40,7 @@ def test_a_file_that_cannot_be_used_leaves_all_settings_as_they_were():
         assert '"settings reloaded"' not in node.log_path.read_text()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("named", [False, True], ids=["pipe", "fifo"])
 def test_a_reload_keeps_settings_that_came_from_a_pipe(named):
     with Cluster(1) as cluster:
@@ -117,6 +118,7 @@ def test_doctor_suggests_that_a_start_without_data_be_refused():
         assert node.wait() == 4
 
 
+@pytest.mark.long
 def test_a_token_is_compared_with_the_data_while_the_node_runs():
     with Cluster(1) as cluster:
         node, file = cluster[1], cluster.folder / "raftd.toml"

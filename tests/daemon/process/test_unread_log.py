@@ -15,6 +15,7 @@ from tests.harness.host import StalledPipe
 from tests.harness.processes import DEADLINE, Cluster, environment, wait_for
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("log", ["stderr", "file"])
 def test_a_daemon_serves_counts_and_stops(log):
     with Cluster(1) as cluster, contextlib.closing(StalledPipe(cluster.folder / "pipe")) as pipe:
@@ -60,6 +61,7 @@ with raftd.BlockingNode(1, {1: sys.argv[1]}, data_dir=sys.argv[2]) as node:
 """
 
 
+@pytest.mark.long
 def test_an_embedded_node_serves_and_its_program_ends(tmp_path):
     with contextlib.closing(StalledPipe(tmp_path / "pipe")) as pipe:
         command = [sys.executable, "-c", PROGRAM, f"127.0.0.1:{free_port()}", tmp_path / "data"]
@@ -85,6 +87,7 @@ def test_ready_is_repeated_if_the_service_manager_did_not_take_it(tmp_path):
         assert [manager.recv(100), manager.recv(100)] == [b"READY=1\nWATCHDOG=1", b"WATCHDOG=1"]
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGABRT])
 def test_a_shared_socket_keeps_its_mode_and_gets_the_stacks(short_dir, end):
     ours, shared = socket.socketpair()

@@ -160,6 +160,7 @@ def test_the_dashboard_uses_existing_metrics(cluster: Watched) -> None:
 # --- probes -----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_without_a_quorum_a_node_is_live_but_not_ready(cluster: Watched) -> None:
     for web in cluster.web.values():
         assert (web.status("/livez"), web.status("/readyz")) == (200, 200)

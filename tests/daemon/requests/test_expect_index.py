@@ -14,6 +14,7 @@ def cluster():
         yield cluster
 
 
+@pytest.mark.long
 def test_it_holds_while_followers_forward_other_proposals(cluster):
     outcomes = {"applied": 0, "refused": 0}
     with cluster.client(cluster.leader(), timeout=DEADLINE) as client, Writers(cluster, 1):

@@ -75,6 +75,7 @@ def large_revision(cluster):
         return revision
 
 
+@pytest.mark.long
 def test_results_and_errors_of_any_size_arrive(client):
     assert client.propose(b"1000000").result == LARGE
     assert client.query(b"1000000").result == LARGE

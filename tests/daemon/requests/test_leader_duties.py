@@ -6,6 +6,8 @@ import stat
 import time
 from typing import Final
 
+import pytest
+
 from raftwire import Client
 from tests.harness.processes import DEADLINE, Cluster, Node, running_cluster, wait_for
 
@@ -37,6 +39,7 @@ def advanced(node: Node) -> list[int]:
     return [int(words.split()[1]) for words in described(node) if words.startswith("advance_clock")]
 
 
+@pytest.mark.long
 def test_one_wrong_wall_clock_changes_nothing() -> None:
     """The first leader's clock is years ahead, the next one's years behind."""
     # Short ages, so that the cluster's clock is advanced every quarter of a second.

@@ -3,6 +3,8 @@
 import asyncio
 import time
 
+import pytest
+
 from raftwire import AsyncClient, admin, kv
 from raftwire.proto.kv_pb2 import KvLeases, KvQuery
 from tests.harness.processes import DEADLINE, Cluster, wait_for
@@ -13,6 +15,7 @@ def leases(client):
     return kv.read_query(client.query(request, state_machine="kv").result).leases
 
 
+@pytest.mark.long
 def test_elections_and_restarts_neither_renew_a_lease_nor_end_it_early():
     with Cluster(3) as cluster:
         cluster.start()

@@ -128,6 +128,7 @@ def test_without_its_package_a_node_does_not_start(cluster: Cluster, package: Pa
     assert "no state machine named 'bank' is installed" in node.last_lines()
 
 
+@pytest.mark.long
 def test_an_exception_of_the_state_machine_stops_no_member(package: Path) -> None:
     source = (package / "bank.py").read_text()
     source = source.replace("if left < 0:", "if left < 0 and 1 / 0:")

@@ -52,6 +52,7 @@ def rounds(node: Node) -> int:
 # --- stale reads --------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_stale_reads_report_the_age_of_the_state() -> None:
     with running_cluster(3, *KV, *QUICK) as cluster:
         follower = cluster[cluster.follower()]
@@ -215,6 +216,7 @@ def test_reads_by_lease_make_no_rounds_until_the_lease_ends() -> None:
                 assert value(any_of_them.query(get("k"), consistency="lease")) == b"1"
 
 
+@pytest.mark.long
 def test_a_leader_that_was_paused_does_not_read_by_an_expired_lease() -> None:
     with Scene(3, random.Random(1), *QUICK, *LEASE) as cluster:
         cluster.start()
@@ -248,6 +250,7 @@ def test_a_leader_that_was_paused_does_not_read_by_an_expired_lease() -> None:
 
 # DEAF: in a third of the runs the leader steps down before the election of another one, and a
 # lease without end would not show. CUT: the leader refuses reads because connections break.
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("mode", "times"), [(CUT, 1), (DEAF, 4)])
 def test_a_leader_without_its_followers_does_not_read_by_an_expired_lease(
     mode: str, times: int

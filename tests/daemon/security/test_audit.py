@@ -167,6 +167,7 @@ def test_a_large_read_in_a_transaction_that_writes_is_logged(cluster):
     assert records(cluster, "slier", verb="range", key="all/", range_end="all0")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("version", [3, 4])
 def test_a_malformed_transaction_is_logged_as_a_delete_only_if_it_is_one(version):
     truncated = kv.put("k", "secret!")[:-1]
@@ -186,6 +187,7 @@ def test_a_malformed_transaction_is_logged_as_a_delete_only_if_it_is_one(version
     assert version == 3 or "secret" not in log
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize("is_split", [False, True])
 def test_a_delete_that_only_cluster_version_1_can_read_is_logged(is_nested, is_split):

@@ -39,6 +39,7 @@ def is_cut_off(peer, first=b""):
     return False
 
 
+@pytest.mark.sample(1)
 def test_nothing_is_read_after_a_refused_hello(connect):
     with connect(6, certified=7) as peer:
         assert peer.hello().code == "CERTIFICATE_MISMATCH"
@@ -51,6 +52,7 @@ def test_nothing_is_read_after_a_malformed_frame(connect):
         assert is_cut_off(peer, b"\xff" * 8)
 
 
+@pytest.mark.sample(1)
 def test_a_burst_of_refused_messages_is_one_short_ban(connect):
     with connect(9) as peer:
         assert peer.hello().ok

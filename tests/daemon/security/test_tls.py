@@ -27,6 +27,7 @@ def cluster() -> Iterator[Cluster]:
         yield made
 
 
+@pytest.mark.long
 def test_a_cluster_with_tls_adds_a_node(cluster: Cluster) -> None:
     folder = cluster.folder / "tls"
     with cluster[1].client() as client:
@@ -50,6 +51,7 @@ def test_a_cluster_with_tls_adds_a_node(cluster: Cluster) -> None:
     assert re.search("TLS raftd://blue/1 · good for 39[67] days", ran.out)
 
 
+@pytest.mark.long
 def test_certificates_and_ca_are_replaced_on_a_running_cluster(cluster: Cluster) -> None:
     folder = cluster.folder / "tls"
     with cluster[1].client() as client:

@@ -20,6 +20,7 @@ def refused(node, file, *options, timeout="30s"):
     return ran.err
 
 
+@pytest.mark.long
 def test_only_a_current_member_gives_a_backup(short_dir):
     good, stale = short_dir / "good", short_dir / "stale"
     with running_cluster(3, "--election-timeout", "500ms", "--heartbeat", "50ms") as cluster:

@@ -100,6 +100,7 @@ def test_a_file_above_the_applied_index_does_not_displace_the_own_one_at_a_start
         assert len(files_in(node.data_dir)) == 2
 
 
+@pytest.mark.long
 def test_a_received_file_is_recognized_after_a_long_log():
     with Incident(suspects=()) as cluster:
         cluster.start()

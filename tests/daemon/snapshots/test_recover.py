@@ -38,6 +38,7 @@ def recovered(cluster: Cluster, node: Node, folder: Path, *reports: Path) -> dic
     return found
 
 
+@pytest.mark.long
 def test_recovery_after_the_loss_of_two_of_three(short_dir: Path) -> None:
     with running_cluster(3) as cluster:
         with Writers(cluster) as writers:
@@ -144,6 +145,7 @@ def test_the_survivor_with_the_newest_log_is_recovered(short_dir: Path) -> None:
         wait_for("the refusal", lambda: "another cluster" in refusals(cluster[behind]))
 
 
+@pytest.mark.long
 def test_data_that_has_changed_since_the_report_is_not_recovered(short_dir: Path) -> None:
     with running_cluster(1) as cluster:
         cluster[1].kill()

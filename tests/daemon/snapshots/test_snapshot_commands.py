@@ -40,6 +40,7 @@ def fill(cluster: Cluster) -> None:
             client.kv.put(f"k{number % 50}", str(number), idempotency_key=f"order-{number}")
 
 
+@pytest.mark.long
 def test_a_saved_snapshot_makes_a_new_cluster(cluster: Cluster, short_dir: Path) -> None:
     file = short_dir / "backup"
     made = raftctl("snapshot", "create", node=cluster[2])["snapshot"]

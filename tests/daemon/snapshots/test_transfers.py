@@ -136,6 +136,7 @@ def snapshot_bytes(client: Client) -> int:
     return client.snapshot_list(timeout=30.0).snapshots[0].bytes
 
 
+@pytest.mark.long
 def test_an_interrupted_transfer_continues_where_it_stopped(alone: Cluster) -> None:
     # Attempt: the chunk at which it is cut, and whether in the middle of that chunk.
     cuts = {1: (0, False), 2: (2, False), 3: (2, True), 4: (5, True), 5: (5, False), 6: (7, False)}
@@ -161,6 +162,7 @@ def test_an_interrupted_transfer_continues_where_it_stopped(alone: Cluster) -> N
         joiner.wait_until_sent()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("where", ["offer", "chunk", "checksum", "link"])
 def test_a_damaged_frame_is_sent_again(alone: Cluster, where: str) -> None:
     """Damage from before the frame was sealed, and on the link."""
@@ -195,6 +197,7 @@ def test_a_damaged_frame_is_sent_again(alone: Cluster, where: str) -> None:
         whole(cluster, cluster[1], node)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("side", ["sender", "receiver"])
 def test_a_file_that_is_damaged_during_its_transfer_is_sent_again(
     alone: Cluster, side: str
@@ -227,6 +230,7 @@ def test_a_file_that_is_damaged_during_its_transfer_is_sent_again(
         whole(cluster, cluster[1], node)
 
 
+@pytest.mark.long
 def test_the_log_is_kept_for_a_slow_transfer_and_no_longer() -> None:
     """During the transfer there are writes, newer snapshots and compactions."""
     rate = 2 * 2**20
@@ -306,6 +310,7 @@ def test_above_a_limit_the_log_is_not_kept_and_a_newer_snapshot_is_sent() -> Non
             whole(cluster, cluster[1], node)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("side", ["sender", "receiver"])
 def test_after_kill_9_no_chunk_is_sent_again(alone: Cluster, side: str) -> None:
     with alone[1].client(30.0) as client, joining(alone) as joiner:
@@ -338,6 +343,7 @@ def test_after_kill_9_no_chunk_is_sent_again(alone: Cluster, side: str) -> None:
         whole(cluster, cluster[1], node)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("how", ["killed", "handed over"])
 def test_another_leader_takes_over_a_transfer(how: str) -> None:
     with running_cluster(3, *KV, *SHORT_LOG) as cluster:
@@ -372,6 +378,7 @@ def test_another_leader_takes_over_a_transfer(how: str) -> None:
             whole(cluster, cluster[new], node)
 
 
+@pytest.mark.long
 def test_a_follower_that_missed_compacted_entries_gets_a_snapshot() -> None:
     with running_cluster(3, *KV, *SHORT_LOG) as cluster:
         victim = cluster.follower()

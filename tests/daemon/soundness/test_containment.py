@@ -106,6 +106,7 @@ with GrpcClient(sys.argv[1]) as client:
 """
 
 
+@pytest.mark.long
 def test_it_refuses_grpc(cluster):
     paths = ("kv/range", "kv/put", "kv/txn", "lease/timetolive", "election/leader")
     calls = json.dumps({path: ETCD_CALLS[path] for path in paths})
@@ -213,6 +214,7 @@ def test_a_forced_backup_keeps_a_file_that_another_host_has_saved(cluster, short
     assert (night.read_bytes(), sorted(short_dir.iterdir())) == (b"sound", [night])
 
 
+@pytest.mark.long
 def test_a_disputed_state_replaces_no_backup_either(short_dir):
     night = short_dir / "night"
     with Incident() as disputed:
@@ -230,6 +232,7 @@ def test_it_confirms_no_denial(cluster):
     assert "raftctl repair" in error["hint"]
 
 
+@pytest.mark.long
 def test_disputed_members_confirm_no_denial_either():
     with Incident(2, suspects=(2,)) as disputed:
         disputed.start_in_dispute(wrong=2, absent=())
@@ -238,6 +241,7 @@ def test_disputed_members_confirm_no_denial_either():
     assert "raftctl verify" in error["hint"]
 
 
+@pytest.mark.long
 def test_a_voter_that_is_down_does_not_hide_the_dispute_from_a_denial():
     with Incident() as disputed:
         disputed.start_in_dispute()
@@ -252,6 +256,7 @@ def test_it_is_not_given_the_leadership(cluster):
         assert "node 3 is outvoted" in error["message"]
 
 
+@pytest.mark.long
 def test_it_stays_outvoted_after_a_restart_also_without_the_others():
     with Incident() as cluster:
         cluster.start()

@@ -105,6 +105,7 @@ def test_a_damaged_answer_to_a_hello_is_counted():
         wait_for("the warning", lambda: logged(cluster[1], "frame damaged"))
 
 
+@pytest.mark.long
 def test_a_damaged_answer_to_an_announcement_is_counted():
     with Cluster(1, *OPTIONS) as cluster:
         cluster.start()
@@ -115,6 +116,7 @@ def test_a_damaged_answer_to_an_announcement_is_counted():
         wait_for("the count", lambda: node.status() and damaged(node))
 
 
+@pytest.mark.long
 def test_a_damaged_answer_to_a_snapshot_is_counted():
     with Incident(suspects=()) as cluster:
         cluster[1].customize(DAMAGES_AN_ANSWER.format(kind="SNAPSHOT", after_hello=True))
@@ -140,6 +142,7 @@ Connection.data_received = data_received
 """
 
 
+@pytest.mark.long
 def test_a_keyed_write_that_is_lost_with_its_connection_is_repeated():
     with Cluster(3, "--state-machine", "kv", "--election-timeout", "1s") as cluster:
         for node in cluster.nodes.values():
@@ -151,6 +154,7 @@ def test_a_keyed_write_that_is_lost_with_its_connection_is_repeated():
             assert client.kv.get("unlucky").version == 1
 
 
+@pytest.mark.long
 def test_a_lost_write_without_a_key_fails_before_its_timeout():
     with (
         ThreadPoolExecutor() as pool,

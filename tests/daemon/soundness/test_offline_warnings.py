@@ -6,6 +6,7 @@ from tests.daemon.soundness.incident import Incident
 from tests.harness.ctl import raftctl, run_ctl
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_decided", [False, True])
 def test_info_and_salvage_warn_of_differing_data(is_decided):
     with Incident() as cluster:
@@ -27,6 +28,7 @@ def test_info_and_salvage_warn_of_differing_data(is_decided):
             assert ("MAY BE WRONG" in ran.out) == (expected in ran.out) == (node_id == 3)
 
 
+@pytest.mark.long
 def test_only_the_removed_node_keeps_its_dispute_with_the_last_member():
     with Incident(2, suspects=(2,)) as cluster:
         cluster.start_in_dispute(wrong=2, absent=())

@@ -450,6 +450,7 @@ def test_it_shares_the_saving_of_the_state_with_a_snapshot_of_the_leader(short_d
         assert value_in(backup) == faulty.WRONG
 
 
+@pytest.mark.long
 def test_after_a_timeout_it_advises_repeating_the_command(short_dir):
     (hold := short_dir / "hold").touch()
     with Incident() as cluster:
@@ -464,6 +465,7 @@ def test_after_a_timeout_it_advises_repeating_the_command(short_dir):
         cluster.check_sound(balance="right")
 
 
+@pytest.mark.long
 def test_a_state_that_cannot_be_moved_names_the_file_system_of_the_snapshots():
     with Incident() as cluster:
         cluster.start()

@@ -24,6 +24,7 @@ Repair.switch_to = switch_to
 """
 
 
+@pytest.mark.long
 def test_large_snapshots_and_saved_states_leave_the_cluster_writable():
     with Incident(3, "--quota", str(QUOTA)) as cluster:
         cluster.start()
@@ -40,6 +41,7 @@ def test_large_snapshots_and_saved_states_leave_the_cluster_writable():
         cluster.check_sound(balance="right", later="right")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("free", "lost_transfers"), [(2**40, 0), (MIB, 1)])
 def test_a_repair_keeps_its_log_unless_the_disk_is_full(free, lost_transfers):
     with Incident() as cluster:

@@ -39,6 +39,7 @@ async def refusal(caller):
     return raised.value
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("repaired", [False, True])
 @pytest.mark.parametrize(
     ("kind", "replies"),
@@ -93,6 +94,7 @@ def test_a_confirmed_read_that_waits_for_its_turn_is_refused(short_dir, wanted):
     asyncio.run(run())
 
 
+@pytest.mark.long
 def test_a_revocation_that_is_cut_short_says_so(short_dir):
     async def run():
         async with node_in_this_loop(short_dir, fsync="unsafe-never") as port:

@@ -128,6 +128,7 @@ def refused(node: Node, status: int, words: str) -> None:
     assert not node.socket.exists()
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("what", REFUSED)
 def test_untrusted_data_is_refused(node: Node, what: str) -> None:
     damage, status, words = REFUSED[what]
@@ -173,6 +174,7 @@ def test_a_torn_end_of_the_wal_is_dropped(node: Node) -> None:
     assert node.terminate() == 0
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("at", [0.05, 0.3, 0.6, 0.9])
 def test_a_flipped_bit_in_a_table_never_hides_data(node: Node, at: float) -> None:
     flip(largest(node.data_dir, "*.sst"), at)
@@ -200,6 +202,7 @@ def test_a_truncated_manifest_hides_no_acknowledged_write(node: Node) -> None:
         assert '"serving"' not in node.last_lines(40)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("call", "error", "pattern"),
     [

@@ -135,6 +135,7 @@ def patient() -> Iterator[Cluster]:
 # --- full ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_a_full_disk_stops_its_node_and_nothing_is_lost(role: str) -> None:
     with Cluster(3, "--min-free-disk", "0") as cluster, small_disk(cluster[1], 48):
@@ -184,6 +185,7 @@ def test_below_min_free_disk_proposals_are_refused_until_space_is_freed() -> Non
             wait_for("proposals to be accepted again", lambda: not refused())
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("puts", "least", "leave"), [(6, "0", 3 * 2**20), (24, "16MiB", 24 * 2**20)]
 )
@@ -266,6 +268,7 @@ def newest(node: Node, pattern: str) -> Path:
     return max((node.data_dir / "db").glob(pattern), key=lambda path: path.name)
 
 
+@pytest.mark.sample(2)
 @traced
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("call", ["fdatasync", "write"])
@@ -338,6 +341,7 @@ def test_a_node_stops_when_its_data_is_removed(three: Cluster) -> None:
 # --- slow ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.sample(1)
 @traced
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_a_slow_disk_causes_no_needless_election(patient: Cluster, role: str) -> None:

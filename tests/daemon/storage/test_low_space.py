@@ -53,6 +53,7 @@ def create(path):
     return closing(store)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("free_mib", "is_small"), [(70, True), (3000, False)])
 def test_compactions_are_small_while_space_is_low(tmp_path, free_mib, is_small):
     rng = random.Random(0)
@@ -149,6 +150,7 @@ RocksStore.free_bytes = lambda self: (76 if Path({0!r}, "low").exists() else 500
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_a_member_that_lags_briefly_needs_no_snapshot(tmp_path, restarts):
     with Cluster(3) as cluster:

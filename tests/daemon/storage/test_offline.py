@@ -39,6 +39,7 @@ def data(stopped: Cluster, short_dir: Path) -> Path:
     return copy
 
 
+@pytest.mark.long
 def test_info_matches_the_status_of_the_cluster(stopped: Cluster, data: Path) -> None:
     found = raftctl("offline", "info", "--data-dir", data)
     with stopped[2].client() as client:

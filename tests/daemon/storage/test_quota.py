@@ -47,6 +47,7 @@ def fill(client: Client) -> int:
     raise AssertionError("the quota was never reached")
 
 
+@pytest.mark.long
 def test_deletes_are_accepted_above_the_quota_and_end_the_alarm() -> None:
     options = ("--state-machine", "kv", "--quota", str(QUOTA))
     with running_cluster(3, *options) as cluster, cluster.client(timeout=10.0) as client:
@@ -67,6 +68,7 @@ def test_deletes_are_accepted_above_the_quota_and_end_the_alarm() -> None:
         )
 
 
+@pytest.mark.long
 def test_the_space_of_deleted_data_is_freed_without_an_alarm() -> None:
     log = ("--history-entries", "10", "--compact-entries", "10", "--compact-trailing", "10")
     with running_cluster(1, "--state-machine", "kv", *log) as cluster, cluster.client() as client:

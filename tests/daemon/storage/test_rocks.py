@@ -273,6 +273,7 @@ def test_synced_entries_survive_a_kill(data_dir: Path) -> None:
     store.close()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("cut", [7, 333])
 def test_a_torn_tail_is_dropped(data_dir: Path, cut: int) -> None:
     crashed(data_dir)
@@ -478,6 +479,7 @@ def test_the_lock_names_its_holder(data_dir: Path) -> None:
 # -- size ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_long_log_opens_quickly_and_in_little_memory(data_dir: Path) -> None:
     """The number of reads at the start does not depend on the length of the log."""
     store = bootstrap(RocksStore.create(data_dir))

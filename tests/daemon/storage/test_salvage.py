@@ -84,6 +84,7 @@ def salvage(cluster):
     return done, sorted(VALUES.keys() - found.keys())
 
 
+@pytest.mark.long
 def test_the_verdict_survives_restarts_until_a_check_clears_it(cluster):
     node = cluster[1]
     table = overwrite(node.data_dir, "*.sst", b"k060", invert)

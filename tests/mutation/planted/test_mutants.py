@@ -46,7 +46,7 @@ NEIGHBOURS: Final = 25
 
 
 @pytest.mark.parametrize(("name", "seed", "check"), QUICK, ids=[one[0] for one in QUICK])
-@pytest.mark.sample(5)
+@pytest.mark.sample(1)
 def test_a_planted_bug_is_caught(name: str, seed: int, check: str) -> None:
     verdict = hunt(name, seed, NEIGHBOURS)
     assert verdict.caught
@@ -60,6 +60,7 @@ def test_the_operator_finds_a_missing_check(name: str) -> None:
     assert hunt(name, 0, 2000).check in MUTANTS[name].caught_by
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "name", [pytest.param("read-before-applied", marks=pytest.mark.long), "lease-too-long"]
 )

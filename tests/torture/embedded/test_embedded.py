@@ -29,6 +29,7 @@ def faultless(module):
     return calls, model.state()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("name", EmbeddedScene.modules)
 def test_the_checker_finds_each_kind_of_fault(name):
     module = plain(name)

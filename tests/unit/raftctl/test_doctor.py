@@ -269,6 +269,7 @@ def test_the_only_service_of_a_host_is_meant(
         assert text in doctor._inspect_host(session, error, None, None)[0].text
 
 
+@pytest.mark.long
 def test_a_service_may_have_variables_only(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(
         doctor, "UNIT_SETTINGS", (f"{tmp_path}/{{}}.toml", f"{tmp_path}/raftd-{{}}")
@@ -311,6 +312,7 @@ def service(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
     return tmp_path / "8.toml"
 
 
+@pytest.mark.long
 def test_a_service_is_known_without_its_volume(service: Path) -> None:
     session, error = Session(Settings()), CtlError(Code.CONNECT, "no raftd runs on this host.")
     for file in (service, None):

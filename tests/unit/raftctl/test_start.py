@@ -36,6 +36,7 @@ except SystemExit:
 """
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("format_", ["table", "json"])
 def test_status_loads_little_beyond_click(format_: str) -> None:
     """Most of a start is spent on loading modules."""

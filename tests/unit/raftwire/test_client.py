@@ -258,6 +258,7 @@ def test_a_refusal_is_raised_with_its_details(make: Make, node: Node, code: Code
     assert len(one.requests) == 1
 
 
+@pytest.mark.sample(3)
 def test_no_forward_is_sent(make: Make, node: Node) -> None:
     one = node(always(lambda: refusal(Code.NOT_LEADER)))
     with pytest.raises(AdminError):
@@ -469,6 +470,7 @@ def test_a_key_that_is_too_long_is_not_sent(make: Make, node: Node) -> None:
     assert one.requests == []
 
 
+@pytest.mark.sample(3)
 def test_a_large_proposal_arrives_whole(make: Make, node: Node) -> None:
     one = node(always(lambda: propose_reply(1, result=b"r" * 4_000_000)))
     assert len(make(one.socket)("propose", b"x" * 7_000_000).result) == 4_000_000
@@ -636,6 +638,7 @@ def test_propose_many_to_a_node_that_stops_reading(make: Make, node: Node) -> No
     assert [result.error.code for result in results] == [Code.TIMEOUT_UNKNOWN] * 3
 
 
+@pytest.mark.sample(2)
 def test_propose_many_with_large_answers_does_not_block_itself(make: Make, node: Node) -> None:
     client = make(node(always(lambda: propose_reply(1, result=b"r" * 200_000))).socket, timeout=30)
     results = client("propose_many", [b"x" * 200_000] * 60, inflight=60)
@@ -798,6 +801,7 @@ def test_a_snapshot_is_saved_and_verified(make: Make, node: Node) -> None:
     assert (info.index, info.term, info.bytes) == (5, 2, len(body))
 
 
+@pytest.mark.sample(14)
 @pytest.mark.parametrize(
     ("damage", "code"),
     [
@@ -932,6 +936,7 @@ def watch_handler(die_after: int = 0) -> Handler:
     return handle
 
 
+@pytest.mark.sample(11)
 @pytest.mark.parametrize("die_after", [1, 2, 4])
 def test_a_watch_misses_nothing_after_a_lost_connection(
     make: Make, node: Node, die_after: int

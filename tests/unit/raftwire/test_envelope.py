@@ -28,6 +28,7 @@ def test_the_bytes_are_part_of_the_format() -> None:
     assert packed == b"\x01" + bytes(7) + b"\x01" + bytes(7) + b"\x02" + bytes(7) + b"\x03\xc3\xa9"
 
 
+@pytest.mark.long
 @given(u64, u64, u64, st.text(st.characters(codec="utf-8"), max_size=60))
 def test_origins_of_proposals_are_decoded(
     node: int, incarnation: int, sequence: int, key: str

@@ -268,6 +268,7 @@ def bombs() -> dict[str, bytes]:
     }
 
 
+@pytest.mark.sample(5)
 @pytest.mark.skipif(api_implementation.Type() == "python", reason="its counting is no cheaper")
 @pytest.mark.parametrize("name", list(bombs()))
 def test_a_frame_with_too_many_parts_is_refused_before_it_is_parsed(name: str) -> None:

@@ -142,6 +142,7 @@ def _applied(sequence: int) -> Applied:
     )
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("capacity", [3_000, 8_000])
 def test_at_twice_the_capacity_latency_is_bounded_and_the_capacity_is_used(capacity: int) -> None:
     cluster = SimulatedCluster(capacity)
@@ -168,6 +169,7 @@ def test_at_twice_the_capacity_latency_is_bounded_and_the_capacity_is_used(capac
     assert cluster.waits(after)[-1] < 0.05
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("capacity", [3_000, 8_000])
 def test_the_rate_after_an_overload_is_the_rate_before(capacity: int) -> None:
     cluster = SimulatedCluster(capacity)

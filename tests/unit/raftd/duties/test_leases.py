@@ -187,6 +187,7 @@ def test_a_lease_that_is_renewed_in_time_costs_no_entry(node):
     assert node.entries == before
 
 
+@pytest.mark.sample(1)
 def test_revoked_leases_leave_the_queues(node):
     for lease in range(1, 1501):
         node.command(kv.lease_grant(lease, 10))
@@ -297,6 +298,7 @@ def test_a_leader_keeps_no_time_before_it_has_applied_its_own_entry():
         node.keeper.left([1])
 
 
+@pytest.mark.sample(1)
 def test_ends_in_flight_are_bounded_and_not_repeated(node):
     for lease in range(1, 1001):
         node.command(kv.lease_grant(lease, 1))

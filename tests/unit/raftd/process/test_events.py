@@ -59,6 +59,7 @@ PASSED_ON = ("raftd.telemetry.logger",)
 FOR_PROGRAMS = ("raftd.embed", "raftd.objects")
 
 
+@pytest.mark.long
 def test_the_documented_names_are_those_in_the_code() -> None:
     found: dict[str, str] = {}
     for module in modules():
@@ -110,6 +111,7 @@ def test_a_new_event_wakes_followers() -> None:
     assert asyncio.run(follow()) == 1
 
 
+@pytest.mark.long
 def test_requests_are_logged_at_a_limited_rate_for_each_user() -> None:
     output, now = MagicMock(), [0.0]
     record = AuditLog(output, MagicMock(time=lambda: now[0]), "kv")

@@ -46,6 +46,7 @@ class Restored:
         return {state.timeline if state.begun else None for state in states}
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("voters", [2, 3, 5])
 def test_all_begin_the_same_timeline(voters):
     for seed in range(40):

@@ -73,6 +73,7 @@ def log_near(header, state):
     return log
 
 
+@pytest.mark.sample(9)
 @pytest.mark.parametrize("obstacle", ["", "no space", "a repair"])
 @pytest.mark.parametrize("repairs", [False, True])
 @pytest.mark.parametrize("state", ["missing", "conflicting", "stored", "committed", "compacted"])

@@ -20,6 +20,7 @@ def history(first, last, step):
     return made
 
 
+@pytest.mark.sample(19)
 @pytest.mark.parametrize("first", [0, 1, CHECKPOINT_ENTRIES, CHECKPOINT_ENTRIES + 1, 10**15])
 @pytest.mark.parametrize("step", [1, 700, CHECKPOINT_ENTRIES, 10**6])
 def test_it_keeps_the_recent_digests_and_the_checkpoints_and_no_others(first, step):

@@ -291,6 +291,7 @@ def test_a_lease_with_many_keys_is_revoked_in_steps(monkeypatch: pytest.MonkeyPa
     assert not bench.machine.leases
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("version", "steps"), [(3, 1), (4, 2)])
 def test_a_lease_with_long_keys_is_revoked_in_shorter_steps(version, steps):
     bench = Bench(ClusterSettings(cluster_version=version))
@@ -748,6 +749,7 @@ def large() -> Bench:
     return bench
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "command",
     [
@@ -774,6 +776,7 @@ def test_a_short_transaction_cannot_read_or_copy_gigabytes(large: Bench) -> None
     assert large.result(keep[0].SerializeToString()).succeeded
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("only", ["prefix", "keys_only", "count_only"])
 def test_a_page_reads_few_large_values(
     large: Bench, only: str, monkeypatch: pytest.MonkeyPatch

@@ -212,6 +212,7 @@ def test_the_bounds_are_exact_after_a_clean_stop() -> None:
     assert LogStore.open(kv.reopen()).last_index() == 2
 
 
+@pytest.mark.long
 def test_the_bounds_contain_only_durable_writes(rng: random.Random) -> None:
     """After a crash the store opens, whichever unsynced writes are lost."""
     for _ in range(60):

@@ -68,6 +68,7 @@ def flip(file, offset, mask):
     change(file, offset, bytes([file.read_bytes()[offset] ^ mask]))
 
 
+@pytest.mark.long
 def test_any_loss_of_unsynced_pages_leaves_a_prefix_with_all_synced_writes(store, rng):
     durable = newest_wal(store.data_dir).stat().st_size
     for number, size in enumerate((9000, 100, 40_000, 10, 70_000, 300, 5000), SYNCED):
@@ -128,6 +129,7 @@ def test_an_obsolete_file_that_a_power_loss_brings_back_is_ignored(store):
     assert keys_in(copy) == list(range(SYNCED + 1))
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("mark", ["kept", "lost"])
 @pytest.mark.parametrize("record", [0, 18, SYNCED - 1])
 def test_a_flipped_bit_is_never_taken_for_a_torn_tail(store, mark, record):
@@ -208,6 +210,7 @@ def test_the_verdict_on_a_damaged_table_stays_until_it_is_cleared(store, finder)
     assert keys_in(store.data_dir) == list(range(SYNCED))
 
 
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("name", ["EDQUOT", "EIO", "EROFS", "ENOSPC", "ESTALE", "ENOMEM", "EMFILE"])
 @pytest.mark.parametrize(
     "wording",

@@ -174,6 +174,7 @@ def test_a_closed_connection_does_not_wait_for_the_garbage_collector(authority: 
         gc.enable()
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize(
     ("case", "words"),
     [
