@@ -34,7 +34,7 @@ def test_the_compiled_client_counts_answers_and_errors(nodes: Cluster) -> None:
 
 
 @pytest.mark.parametrize("driver", ["c", *DRIVERS])
-@pytest.mark.sample(1)
+@pytest.mark.long
 def test_each_client_puts_and_gets(nodes: Cluster, driver: str) -> None:
     load = Load() if driver == "c" else python_load(driver)
     for op in ("put", "get"):

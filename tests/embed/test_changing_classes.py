@@ -164,6 +164,7 @@ def test_health_and_doctor_name_a_member_whose_code_makes_calls_be_refused(start
         cluster.wait_for(lambda id=id: missing_code(cluster.node(id)) == [])
 
 
+@pytest.mark.long
 def test_they_also_name_a_member_whose_class_lacks_a_field(start):
     declare("name")
     cluster = start(raftd.ReplicatedSet, 3)

@@ -365,6 +365,7 @@ def test_the_leader_decides_whether_a_doubting_follower_waits_for_values(start, 
     assert cluster[2].price() == 10
 
 
+@pytest.mark.long
 def test_a_member_serves_while_its_initial_values_are_in_doubt(start, monkeypatch):
     monkeypatch.setattr("raftd.embed.object_link._POSTPONE_ELECTIONS", 0.1)
     cluster = start(Shop, 3)

@@ -156,7 +156,7 @@ class Planner(raftd.StateMachine):
         return b""
 
 
-@pytest.mark.sample(1)
+@pytest.mark.long
 @pytest.mark.parametrize("version", [3, 4])
 def test_recursion_through_a_built_in_function_has_all_frames_from_version_4_on(start, version):
     plans = start(Plan, 1, max_cluster_version=version)

@@ -87,6 +87,7 @@ def test_a_result_may_be_larger_than_a_frame(shared, monkeypatch):
     assert sum(map(len, asyncio.run(shared.drain.aio()))) == 9_000_000
 
 
+@pytest.mark.long
 def test_text_costs_its_utf_8_size_and_keeps_its_key_through_an_upgrade(start):
     cluster = start(Tally, max_cluster_version=2)
     cluster[1].mails.setdefault.options(idempotency_key="early")("a", "я")

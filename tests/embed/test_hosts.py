@@ -163,6 +163,7 @@ def test_a_forked_child_that_exits_leaves_the_node_alone(program, tmp_path, peer
     assert stored(tmp_path, peers) == {"a": 1, "child": 2, "b": 3}
 
 
+@pytest.mark.long
 def test_a_child_of_a_fork_without_pythons_hooks_leaves_the_node_alone(program, tmp_path, peers):
     text = """
         with node:

@@ -411,14 +411,17 @@ def test_a_refused_close_leaves_a_shared_node_running(short_dir):
     run(SHARED + CLOSING_IN_THE_NODE, short_dir)
 
 
+@pytest.mark.long
 def test_a_failed_start_of_a_shared_node_cancels_no_calls(short_dir):
     run(SHARED + FAILED_START, short_dir)
 
 
+@pytest.mark.long
 def test_a_child_forked_during_the_start_does_not_have_the_shared_node(short_dir):
     run(SHARED + PAUSED_START + FORK_IN_START, short_dir)
 
 
+@pytest.mark.long
 def test_a_cancelled_async_with_leaves_no_shared_node_running(short_dir):
     run(SHARED + PAUSED_START + CANCELLED_START, short_dir)
 
@@ -431,10 +434,12 @@ def test_a_cancelled_async_with_does_not_close_the_node_of_the_next(short_dir):
     run(SHARED + ENTERED_AGAIN, short_dir)
 
 
+@pytest.mark.long
 def test_objects_expect_no_node_after_a_failed_start(short_dir):
     run(OWN_VALUE_AFTER_A_FAILED_START, short_dir)
 
 
+@pytest.mark.long
 def test_a_cancelled_async_with_does_not_close_the_node_of_a_later_start(short_dir):
     run(SHARED + ENTERED_AGAIN.replace("async with node", "with node"), short_dir)
 

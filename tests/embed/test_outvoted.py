@@ -133,6 +133,7 @@ def test_its_program_cannot_read_attributes_or_items_either(start):
     assert (shop.balance, int(shop.sales), shop.prices["tea"]) == (105, 2, 100)
 
 
+@pytest.mark.long
 def test_its_object_stays_withheld_until_the_next_node_starts(start, tmp_path):
     cluster = start(size=3, objects={"shop": Shop})
     shop = cluster.object(3, "shop")
@@ -233,6 +234,7 @@ def read_in_child(read):
         return stream.read()
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_a_forked_child_has_the_present_verdict(start):
     cluster = start(size=3, objects={"shop": Shop})

@@ -77,6 +77,7 @@ def test_a_starting_leader_stores_its_initial_values(start, monkeypatch, version
     assert not any(attempts), "a member was ready with its own values"
 
 
+@pytest.mark.long
 def test_a_new_leader_stores_the_initial_values_that_it_has_postponed(start, monkeypatch):
     cluster = start(Shop, 3, max_cluster_version=3)
     lead(cluster, 3)

@@ -146,6 +146,7 @@ MISTAKES = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.timeout(900)
 def test_mypy_finds_each_mistake_and_nothing_else(tmp_path):
     (tmp_path / "program.py").write_text(PROGRAM)

@@ -78,6 +78,7 @@ def works(call, *args, **kwargs):
     return True
 
 
+@pytest.mark.long
 def test_a_rolling_upgrade_refuses_new_calls_until_every_member_has_them(start):
     cluster = start(Shop, 3)
     assert cluster[1].pay(5) == 5
@@ -105,6 +106,7 @@ def test_a_rolling_upgrade_refuses_new_calls_until_every_member_has_them(start):
     assert len({cluster[id].made_by for id in (1, 2, 3)}) == 1
 
 
+@pytest.mark.long
 def test_a_member_that_has_missed_an_upgrade_does_not_refuse_by_its_records(start):
     cluster = start(Shop, 3)
     with raftd.ObjectClient(cluster.socket(3)) as client:
@@ -122,6 +124,7 @@ def test_a_member_that_has_missed_an_upgrade_does_not_refuse_by_its_records(star
         cluster.wait_for(lambda: works(remote.bonus))
 
 
+@pytest.mark.long
 def test_a_client_leaves_a_member_that_is_cut_off_during_an_upgrade(start):
     cluster = start(Shop, 3)
     cluster.restart(3, Shop2)
@@ -175,6 +178,7 @@ def test_a_member_that_takes_itself_for_current_does_not_lower_a_version(
         assert price.result() == 12
 
 
+@pytest.mark.long
 def test_the_connection_of_a_former_process_does_not_lower_a_version(start, monkeypatch):
     cluster = upgraded_except_node_2(start, Shop2)
     versions = versions_of(cluster[3])
@@ -242,6 +246,7 @@ class Shop3(Shop2, version=3):
         return super().price()
 
 
+@pytest.mark.long
 def test_a_refusal_is_final_if_record_and_announcement_differ_in_something_else(start, monkeypatch):
     cluster = upgraded_except_node_2(start, Shop3)
     cluster.wait_for(lambda: versions_of(cluster[3]).code.of(2).features)
@@ -383,6 +388,7 @@ def test_a_call_with_an_unknown_outcome_finds_its_version(start, monkeypatch, be
         assert repeat() == (10 if before is Shop else 12)
 
 
+@pytest.mark.long
 def test_a_lagging_member_refuses_only_by_the_announcements_of_the_others(start, monkeypatch):
     cluster = start(Shop, 2)
     cluster.restart(2, Shop2)

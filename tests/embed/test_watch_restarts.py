@@ -18,6 +18,7 @@ def test_unread_changes_outlast_several_starts(start):
     assert [next(watch).key for _ in range(4)] == list("abcd")
 
 
+@pytest.mark.long
 def test_they_are_lost_if_another_object_was_repaired_in_between(start):
     cluster = start(size=3, objects={"shop": Shop})
     cluster.sync()

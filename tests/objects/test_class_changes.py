@@ -105,7 +105,7 @@ def test_a_change_in_each_place(place):
     Run(random.Random(place).choice(cases), place, 1).run()
 
 
-@pytest.mark.parametrize("share", [pytest.param(1, marks=pytest.mark.long), 7])
+@pytest.mark.parametrize("share", [pytest.param(1, marks=pytest.mark.long), 23])
 @pytest.mark.timeout(600)
 def test_nothing_passes_by_the_log(share):
     trials = list(reach.trials(sizes=(1000, 5000)))

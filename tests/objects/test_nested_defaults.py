@@ -37,6 +37,7 @@ def test_members_agree(kind, name):
         history.roll_out(release)
 
 
+@pytest.mark.long
 def test_a_returning_factory_and_a_changed_default_inside_it_take_two_releases():
     first = _HOLDS | {"x": "1"}
     constant, made = (History(KINDS[0], has_factories, first) for has_factories in (False, True))

@@ -40,7 +40,7 @@ def with_features(*sizes):
     return Machine
 
 
-@pytest.mark.sample(1)
+@pytest.mark.long
 @pytest.mark.parametrize("sizes", [[3 * MIB] * 3, [400 * KIB, 400 * KIB, 7500 * KIB]])
 def test_features_that_together_exceed_a_frame_are_recorded(sizes):
     with start("log", 3, max_cluster_version=1) as cluster:

@@ -138,6 +138,7 @@ def stop_joint_cluster(cluster, voters, lagging, torn=()):
     return run, timeout
 
 
+@pytest.mark.long
 def test_an_abort_expects_no_vote_of_a_torn_log_for_a_shorter_one(cluster):
     run, timeout = stop_joint_cluster(cluster, 3, lagging=[1, 2], torn=[2])
     run.mend_all(but=[6])
@@ -160,6 +161,7 @@ def test_an_abort_uses_a_voter_that_starts_meanwhile(cluster, voters, at, runnin
     assert len(done(run, at, seconds=30 * timeout, kind=Change.ABORT).after.voters) == voters
 
 
+@pytest.mark.long
 def test_an_abort_uses_a_voter_that_stops_and_returns(cluster):
     run, timeout = stop_joint_cluster(cluster, 5, lagging=[1, 2])
     run.mend_all(but=[4, 5, 6])
@@ -176,6 +178,7 @@ def test_an_abort_uses_a_voter_that_stops_and_returns(cluster):
     assert len(done(run, 3, seconds=30 * timeout, kind=Change.ABORT).after.voters) == 5
 
 
+@pytest.mark.long
 def test_an_abort_without_an_old_majority_advises_no_other_campaign(cluster):
     run, timeout = stop_joint_cluster(cluster, 5, lagging=[])
     run.mend_all(but=[3, 4, 5, 6])
@@ -213,18 +216,21 @@ def test_a_member_that_has_missed_finalize_advises_no_abort(cluster, next_voters
     assert "campaign" not in change(run, 3, 30.0, kind=Change.ABORT).error.hint
 
 
+@pytest.mark.long
 def test_a_member_that_has_missed_a_rollback_advises_the_abort_of_the_next_change(cluster):
     run = miss_the_end(cluster, Change.ABORT, [1, 4])
     assert "raftctl member abort" in advice_of(run, 3)
     assert done(run, 3, seconds=30.0, kind=Change.ABORT).after.voters == [1, 2, 3]
 
 
+@pytest.mark.long
 def test_a_lagging_member_does_not_hide_why_the_abort_of_a_later_change_fails(cluster):
     run = miss_the_end(cluster, Change.FINALIZE, [1, 4])
     error = change(run, 2, 30.0, kind=Change.ABORT).error
     assert error.hint == "bring back a majority of the old voters"
 
 
+@pytest.mark.long
 def test_a_lagging_member_passes_an_abort_to_the_old_voters_of_a_later_change(cluster):
     run = cluster()
     done(run, 1, kind=Change.BEGIN, voters=[1, 3, 4, 5], addrs={4: "host4", 5: "host5"})
@@ -255,6 +261,7 @@ def test_a_member_that_has_missed_begin_names_only_the_new_voters_that_are_down(
     assert done(run, 3, seconds=30.0, kind=Change.ABORT).after.voters == [1, 2, 3]
 
 
+@pytest.mark.long
 def test_an_abort_reaches_the_present_voters_if_the_only_reporter_has_missed_begin(cluster):
     run = cluster()
     run.kill(3)
@@ -325,6 +332,7 @@ def test_the_end_of_an_earlier_change_in_the_log_does_not_rule_out_an_abort(clus
     assert done(run, 1, seconds=30.0, kind=Change.ABORT).after.voters == [1, 2, 3]
 
 
+@pytest.mark.long
 def test_a_finalize_that_a_later_leader_has_overruled_does_not_rule_out_an_abort(cluster):
     run = stop_with_end(cluster, [1])
     run.mend_all(but=[1])

@@ -224,6 +224,7 @@ def test_a_new_leader_does_not_refuse_a_finalize_because_of_an_aborted_plan(clus
     assert error.code == Code.NOT_JOINT
 
 
+@pytest.mark.long
 def test_a_slow_new_leader_does_not_cancel_a_change_because_of_an_earlier_abort(cluster):
     run = cluster(delay_ms=10.0)
     done(run, 1, kind=Change.BEGIN, voters=[2, 3, 4], addrs={4: "host4"})

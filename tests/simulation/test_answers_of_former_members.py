@@ -74,6 +74,7 @@ def test_a_removed_node_answers_with_the_new_members(cluster, command, voters):
     assert (reply.after.voters, reply.index) == (config.voters, config.config_index)
 
 
+@pytest.mark.long
 def test_done_is_final_at_a_node_that_has_missed_the_begin(cluster):
     run = cluster()
     answer = _ask_and_cut_off(run, 3, kind=Change.CHANGE, successor=4, **MOVE)

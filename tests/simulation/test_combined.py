@@ -130,6 +130,7 @@ def test_a_member_that_lost_the_answer_does_not_repeat_an_aborted_change(cluster
     assert run.world.checker.conf.voters == {1, 2, 3}
 
 
+@pytest.mark.long
 def test_an_abort_that_only_the_new_voters_hold_is_finished_without_the_operator(cluster):
     run = cluster()
     done(run, 2, kind=Change.BEGIN, **MOVE)
@@ -202,6 +203,7 @@ def lose_sector(run, node_id):
     run.wait(500.0)
 
 
+@pytest.mark.long
 def test_the_first_voter_does_not_lead_alone_after_it_has_lost_the_growth(cluster):
     run = cluster(1)
     run.world.nodes[1].note_end()
@@ -428,6 +430,7 @@ def test_a_former_leader_never_applies_entries_whose_replacement_it_has_lost(clu
 # -- Read leases -----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_read_lease_ends_with_the_voters_that_granted_it(cluster):
     run = cluster(mechanisms=("read_leases",))
     world = run.world
@@ -503,6 +506,7 @@ def test_a_slow_disk_records_a_newcomer_without_holding_the_loop(cluster, monkey
     assert None not in in_thread
 
 
+@pytest.mark.long
 def test_a_snapshot_that_the_quorum_needs_waits_for_no_comparison(cluster):
     run = cluster()
     world, nodes = run.world, run.world.nodes

@@ -42,6 +42,7 @@ def thaw_without_the_answer(run):
     run.revive(2)
 
 
+@pytest.mark.long
 def test_a_restart_does_not_let_a_member_repeat_an_aborted_change(cluster):
     run = cluster()
     answer = begin_at_a_member_that_freezes(run)
@@ -62,6 +63,7 @@ def test_a_restart_does_not_let_a_member_repeat_an_aborted_change(cluster):
     assert answer.error.code == Code.CANCELLED
 
 
+@pytest.mark.long
 def test_an_abort_overtakes_a_repeated_change_that_the_leader_is_checking(cluster):
     run = cluster()
     answer = begin_at_a_member_that_freezes(run)
@@ -573,6 +575,7 @@ def test_an_abort_ends_a_begin_that_torn_logs_do_not_know_as_committed(cluster, 
     assert run.world.checker.conf.quorums() == ({node.id for node in old},)
 
 
+@pytest.mark.long
 def test_a_voter_of_an_aborted_change_is_not_elected_without_a_lost_growth(cluster):
     run = cluster(1)
     done(run, 1, kind=Change.BEGIN, voters=[1, 2], addrs={2: "host2"})
@@ -606,6 +609,7 @@ def strand_rollback(run, leader):
     assert run.wait(10_000.0, lambda: not run.world.leader())
 
 
+@pytest.mark.long
 def test_a_stranded_rollback_does_not_discard_a_write_that_the_old_voter_has_lost(cluster):
     run = led_by_a_new_voter(cluster)
     run.world.nodes[1].note_end()

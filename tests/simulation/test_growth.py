@@ -20,7 +20,7 @@ cluster = test_combined.cluster
 
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("voters", SIZES)
-@pytest.mark.sample(1)
+@pytest.mark.long
 def test_a_sample_of_power_cuts_loses_no_write(voters, change):
     rng = random.Random(SUITE_START)
     without_lag, *others = schedules(voters, change)
@@ -41,6 +41,7 @@ def test_a_write_survives_on_one_of_two_new_voters():
     check_leader(Schedule(1, "grow", others_hear=3, new_hears=1), "absent")
 
 
+@pytest.mark.long
 def test_a_write_survives_a_finalize_that_no_new_voter_has():
     check_leader(Schedule(1, "force_two", others_hear=3, new_hears=3), "torn")
 
@@ -59,7 +60,7 @@ def test_a_write_survives_that_was_committed_after_the_rollback_was_sent(restart
         Schedule(2, "promote_then_abort", others_hear=11, new_applies=1),
     ],
 )
-@pytest.mark.sample(1)
+@pytest.mark.long
 def test_a_write_survives_the_abort_of_a_later_change(schedule):
     check_leader(schedule, "slow")
 

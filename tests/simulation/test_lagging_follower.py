@@ -83,6 +83,7 @@ def test_it_counts_no_quorum_among_former_voters(cluster, monkeypatch, voters, l
     assert (error.code, error.message, error.hint) == (Code.NO_LEADER, reason.text, reason.advice)
 
 
+@pytest.mark.long
 def test_it_takes_no_clients_while_it_ignores_a_live_leader(cluster, monkeypatch):
     run = cluster(4)
     view = lagging_under(run, monkeypatch, 1)
@@ -139,6 +140,7 @@ def test_an_uncommitted_change_does_not_hide_the_lack_of_a_quorum(cluster, monke
     assert not why_not_serving(view.facts())
 
 
+@pytest.mark.long
 def test_it_counts_the_old_majority_while_a_shrinking_needs_it(cluster, monkeypatch):
     run = cluster(4)
     view = withhold_entries(run, monkeypatch)

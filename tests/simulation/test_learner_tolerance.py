@@ -168,6 +168,7 @@ def test_a_node_that_leaves_notices_a_failure_during_finalize(cluster, voters, v
     assert (reply.quorum_after.in_sync, warned_of(reply)) == (2, [victim])
 
 
+@pytest.mark.long
 def test_an_early_view_does_not_replace_the_roll_call_after_a_long_wait(cluster):
     run = cluster(delay_ms=40.0)
     done(run, 1, **ADD)
@@ -316,6 +317,7 @@ def test_a_node_that_misses_its_replacement_judges_the_voters(cluster, monkeypat
     assert (reply.quorum_after.in_sync, warned_of(reply)) == (5 - len(dead), dead)
 
 
+@pytest.mark.long
 def test_a_node_that_leaves_notices_a_failure_during_its_pause(cluster):
     run = cluster(6, delay_ms=40.0)
     answer = ask(run.world, 6, 20.0, member_change=Change(kind=Change.REMOVE, id=6))

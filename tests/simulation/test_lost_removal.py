@@ -30,6 +30,7 @@ def await_refusal(run, removed):
         del node.raft.step
 
 
+@pytest.mark.long
 def test_an_abort_does_not_overrule_the_finalize_of_a_removed_voter(cluster):
     run = cluster()
     nodes = run.world.nodes
@@ -57,6 +58,7 @@ def test_a_removed_voter_passes_on_the_only_copy_of_a_write(cluster, voters, los
     shrink_and_lose(cluster(voters), voters, lost)
 
 
+@pytest.mark.long
 def test_a_removed_voter_with_the_longest_log_reaches_the_other_removed_ones(cluster):
     shrink_and_lose(cluster(4), 4, "write", without_write=[3, 4])
 
@@ -101,6 +103,7 @@ def shrink_and_lose(run, voters, lost, without_write=()):
     assert run.wait(5000.0, lambda: run.world.leader() is first)
 
 
+@pytest.mark.long
 def test_removed_voters_with_longer_logs_replace_a_failed_leader(cluster):
     run = cluster()
     nodes = run.world.nodes
@@ -122,6 +125,7 @@ def test_removed_voters_with_longer_logs_replace_a_failed_leader(cluster):
     assert run.wait(10_000.0, lambda: run.world.leader() in (nodes[4], nodes[5]))
 
 
+@pytest.mark.long
 def test_removed_voters_do_not_campaign_among_themselves(cluster):
     run = cluster(5)
     nodes = run.world.nodes

@@ -351,6 +351,7 @@ def test_an_overruled_rollback_does_not_hide_the_reports_of_a_later_one(cluster)
     Story(cluster(1), case).play()
 
 
+@pytest.mark.long
 def test_a_longer_log_without_the_rollback_does_not_block_an_old_voter_before_begin(cluster):
     case = Case("successor", "commit", "234", "learners", "two", "intact", "together")
     Story(cluster(1), case).play()

@@ -273,6 +273,7 @@ def test_everything_acknowledged_is_there_after_a_blackout() -> None:
     blackout()
 
 
+@pytest.mark.long
 @mounted
 def test_without_fsync_a_blackout_loses_what_was_acknowledged() -> None:
     """The proof that the tests above could fail."""

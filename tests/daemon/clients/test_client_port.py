@@ -334,6 +334,7 @@ def test_ranges_are_sorted_as_in_etcd(ports: Ports) -> None:
             assert (found["count"], found["more"]) == ("3", True)
 
 
+@pytest.mark.long
 def test_a_range_of_many_keys_is_of_one_moment_also_of_an_old_one(ports: Ports) -> None:
     with ports.cluster.client() as client:
         for first in (0, 600):

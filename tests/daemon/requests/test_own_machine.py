@@ -115,6 +115,7 @@ def _known(client: Client) -> dict[str, int] | None:
         return None
 
 
+@pytest.mark.long
 def test_without_its_package_a_node_does_not_start(cluster: Cluster, package: Path) -> None:
     node = cluster[1]
     node.kill()

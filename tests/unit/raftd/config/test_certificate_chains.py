@@ -154,6 +154,7 @@ def test_an_intermediate_alone_admits_its_clients_and_no_others(tmp_path):
     assert server.refused_clients == 1
 
 
+@pytest.mark.long
 @pytest.mark.needs("openssl")
 @pytest.mark.parametrize("key", ["rsa:2048", "ed25519"])
 def test_a_chain_made_by_openssl(tmp_path, key):
