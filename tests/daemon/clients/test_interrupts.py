@@ -1,6 +1,7 @@
 """An exception from a signal handler leaves no lock and no lease held, wherever it arrives."""
 
 import asyncio
+import gc
 import signal
 import socket
 import subprocess
@@ -25,6 +26,13 @@ TTL = 3600
 pytestmark = pytest.mark.filterwarnings(
     "ignore::pytest.PytestUnraisableExceptionWarning", "ignore::RuntimeWarning"
 )
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_garbage_for_later_tests():
+    """An unused coroutine warns when it is collected, and other files do not ignore that."""
+    yield
+    gc.collect()
 
 
 class Interrupt(BaseException):
