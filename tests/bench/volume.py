@@ -117,7 +117,7 @@ def move(folder: Path, load: Load, gigabytes: float, limits: Limits, say: Say) -
 def _move_to(ours: Cluster, leader: int, say: Say) -> dict[str, Any]:
     began = time.perf_counter()
     first = last = 0.0
-    total = 0
+    total, shown_tenths = 0, -1
     sender = 0.0
     with Client(ours.socket(leader), timeout=60) as client:
         client.member_add_learner(4, ours.address(4), timeout=60)
@@ -129,10 +129,12 @@ def _move_to(ours: Cluster, leader: int, say: Say) -> dict[str, Any]:
             if row.snapshot_bytes_total:
                 first = first or now
                 last, total = now, row.snapshot_bytes_total
-                say(
-                    f"move: {row.snapshot_bytes / 1e6:.0f} of {total / 1e6:.0f} MB,"
-                    f" {row.rate_bytes_per_s / 1e6:.0f} MB/s, {row.eta_ms / 1000:.0f} s left"
-                )
+                if (tenths := row.snapshot_bytes * 10 // total) != shown_tenths:
+                    shown_tenths = tenths
+                    say(
+                        f"move: {row.snapshot_bytes / 1e6:.0f} of {total / 1e6:.0f} MB,"
+                        f" {row.rate_bytes_per_s / 1e6:.0f} MB/s, {row.eta_ms / 1000:.0f} s left"
+                    )
             status = ours.status(4)
             if status is not None and status.applied >= target:
                 break
