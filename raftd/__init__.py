@@ -27,6 +27,7 @@ objects/          objects whose methods run on every member
 replicated_object.py  the released import path of objects/
 embed/            the node inside another program
 testing/          a cluster for the tests of such programs
+check_ports.py    checks that the addresses of the settings are free
 check_config.py   checks of the settings against the host's files and groups
 next_start.py     repeats those checks while the daemon runs
 daemon.py         the daemon: a member with signals, systemd and web pages

@@ -1,19 +1,17 @@
 """Checks the files, data and ports that the settings refer to, without changing anything."""
 
-import errno
 import importlib.util
 import os
-import socket
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 
 from raftd.bootstrap import is_superseded as is_superseded
+from raftd.check_ports import addresses_of, check_ports
 from raftd.config.certificates import SecurityError
-from raftd.config.daemon_config import DaemonConfig, shared_ports
+from raftd.config.daemon_config import DaemonConfig
 from raftd.config.tls_files import load
-from raftd.config.values import is_ip_address
 from raftd.legacy.directory import is_earlier, readable
 from raftd.service.access import group_id
 from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
@@ -33,7 +31,6 @@ from raftd.storage.log_store import LogStore
 from raftd.storage.rocksdb import RocksStore
 from raftwire.errors import WireError
 from raftwire.limits import MEMBERS_MAX
-from raftwire.values import split_address
 
 
 def check_environment(config: DaemonConfig) -> list[str]:
@@ -76,7 +73,7 @@ def check_start(config: DaemonConfig) -> list[str]:
         *_check_data(config, running),
         *_check_token(config, token),
         *_check_admin_socket(config, running),
-        *_check_ports(config, lambda port: running and _node_has_port(config, port)),
+        *check_ports(config, _ask_for_addresses(config) if running else ()),
         *_check_process(config),
     ]
 
@@ -109,11 +106,10 @@ def check_restart(running: DaemonConfig, config: DaemonConfig, token: bytes | No
     elif _claims_of(config) != _claims_of(running):
         problems += _check_data(config, running=True)
     problems += _check_token(config, token)
-    own = {split_address(address)[1] for address in _ports_of(running).values()}
     return [
         *problems,
         *_check_admin_socket(config, running=config.admin_socket == running.admin_socket),
-        *_check_ports(config, own.__contains__),
+        *check_ports(config, addresses_of(running).values()),
         *_check_process(config),
     ]
 
@@ -265,68 +261,14 @@ def _check_admin_socket(config: DaemonConfig, running: bool) -> Iterator[str]:
         yield f"--admin-group: user {os.geteuid()} is not in the group {config.admin_group}"
 
 
-def _ports_of(config: DaemonConfig) -> dict[str, str]:
-    """Return the addresses on which a node listens, by flag."""
-    addresses = {
-        "--listen": config.listen,
-        "--metrics-listen": config.metrics_listen,
-        "--client-listen": config.client_listen,
-    }
-    return {flag: address for flag, address in addresses.items() if address is not None}
-
-
-def _check_ports(config: DaemonConfig, is_own: Callable[[int], bool]) -> Iterator[str]:
-    yield from shared_ports(_ports_of(config), _resolve)
-    for flag, address in _ports_of(config).items():
-        if (error := _bind_error(address)) is None:
-            continue
-        if error.errno == errno.EADDRINUSE:
-            if not is_own(split_address(address)[1]):
-                yield f"{flag} {address} is in use by another process"
-        # A start waits until the host name in --listen resolves to this host.
-        elif (
-            flag != "--listen"
-            or error.errno == errno.EACCES
-            or is_ip_address(split_address(address)[0])
-        ):
-            yield f"cannot listen on {flag} {address}: {error.strerror}"
-
-
-def _resolve(host: str) -> list[str]:
-    try:
-        return [str(found[4][0]) for found in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)]
-    except OSError:
-        return []  # `_bind_error` reports it.
-
-
-def _node_has_port(config: DaemonConfig, port: int) -> bool:
-    """Ask the running node whether it listens on ``port``; True if it cannot be asked."""
+def _ask_for_addresses(config: DaemonConfig) -> list[str] | None:
+    """Return the addresses on which the running node listens; None if it cannot be asked."""
     from raftwire import Client  # Late: a start does not need the client.
 
     try:
         with Client(config.admin_socket, retries=False) as client:
             settings = {item.key: item.value for item in client.config().items}
     except (WireError, OSError):
-        return True
+        return None
     addresses = (settings.get(key) for key in ("listen.peer", "http.listen", "client.listen"))
-    return any(address and address.endswith(f":{port}") for address in addresses)
-
-
-def _bind_error(address: str) -> OSError | None:
-    """Return the error that prevents binding to ``address``, or None."""
-    try:
-        found = socket.getaddrinfo(*split_address(address), type=socket.SOCK_STREAM)
-    except OSError as error:
-        return error
-    errors = []
-    for family, kind, _, _, target in found:
-        try:
-            with socket.socket(family, kind) as sock:
-                # With SO_REUSEADDR and no listen(), this cannot block a starting node.
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                sock.bind(target)
-        except OSError as error:
-            if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
-                return error
-            errors.append(error)
-    return errors[0] if len(errors) == len(found) else None
+    return [address for address in addresses if address]

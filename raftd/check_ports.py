@@ -1,0 +1,122 @@
+"""Checks whether a start could listen on the addresses that the settings name."""
+
+import errno
+import ipaddress
+import socket
+import struct
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import Final
+
+from raftd.config.daemon_config import DaemonConfig, shared_ports
+from raftd.config.values import ALL_INTERFACES, is_ip_address
+from raftwire.values import split_address
+
+_ANY_IPV4, _ANY_IPV6 = ALL_INTERFACES
+_SOCKET_TABLES: Final = ("/proc/self/net/tcp", "/proc/self/net/tcp6")
+_LISTENING: Final = "0A"
+"""The state of a listening socket in those tables."""
+
+
+def addresses_of(config: DaemonConfig) -> dict[str, str]:
+    """Return the addresses on which a node listens, by flag."""
+    addresses = {
+        "--listen": config.listen,
+        "--metrics-listen": config.metrics_listen,
+        "--client-listen": config.client_listen,
+    }
+    return {flag: address for flag, address in addresses.items() if address is not None}
+
+
+def check_ports(config: DaemonConfig, own: Collection[str] | None) -> Iterator[str]:
+    """Yield the problems with the addresses of ``config``.
+
+    Args:
+        own: The addresses of the running node, which a restart frees; None if they are unknown.
+    """
+    yield from shared_ports(addresses_of(config), _resolve)
+    for flag, address in addresses_of(config).items():
+        if (error := _bind_error(address, own)) is None:
+            continue
+        if error.errno == errno.EADDRINUSE:
+            yield f"{flag} {address} is in use by another process"
+        # A start waits until the host name in --listen resolves to this host.
+        elif (
+            flag != "--listen"
+            or error.errno == errno.EACCES
+            or is_ip_address(split_address(address)[0])
+        ):
+            yield f"cannot listen on {flag} {address}: {error.strerror}"
+
+
+def _resolve(host: str) -> list[str]:
+    try:
+        return [str(found[4][0]) for found in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)]
+    except OSError:
+        return []  # `_bind_error` reports it.
+
+
+def _bind_error(address: str, own: Collection[str] | None) -> OSError | None:
+    """Return the error that would prevent binding to ``address`` once ``own`` is free, or None."""
+    host, port = split_address(address)
+    try:
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except OSError as error:
+        return error
+    unavailable = []
+    for family, kind, _, _, target in found:
+        try:
+            with socket.socket(family, kind) as sock:
+                # With SO_REUSEADDR and no listen(), this cannot block a starting node.
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                sock.bind(target)
+        except OSError as error:
+            if error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                unavailable.append(error)
+            elif error.errno != errno.EADDRINUSE or not _is_freed(str(target[0]), port, own):
+                return error
+    return unavailable[0] if len(unavailable) == len(found) else None
+
+
+def _is_freed(ip: str, port: int, own: Collection[str] | None) -> bool:
+    """Return whether an address that is in use is so only because of the node's own sockets."""
+    if own is None:
+        return True
+    resolved = [_resolve(host) for host, own_port in map(split_address, own) if own_port == port]
+    if not all(resolved):
+        return True  # The name may have had this address at the start.
+    own_ips = {each for ips in resolved for each in ips}
+    if any(_includes(each, ip) for each in own_ips):
+        return True
+    if not any(_includes(ip, each) for each in own_ips):
+        return False
+    # The node moves to all interfaces, so its own socket hides any other from bind().
+    return not any(_includes(ip, each) for each in _listening_ips(port) - own_ips)
+
+
+def _includes(ip: str, other: str) -> bool:
+    """Return whether listening on ``ip`` includes ``other``; ``::`` includes IPv4 too."""
+    return ip in (other, _ANY_IPV6) or (ip == _ANY_IPV4 and ":" not in other)
+
+
+def _listening_ips(port: int) -> set[str]:
+    """Return the addresses on which any process listens at a port, where Linux tells them."""
+    found = set()
+    for table in _SOCKET_TABLES:
+        try:
+            rows = Path(table).read_text().splitlines()[1:]
+        except OSError:
+            continue
+        for row in rows:
+            _, local, _, state, *_ = row.split()
+            ip, _, local_port = local.partition(":")
+            if state == _LISTENING and int(local_port, 16) == port:
+                found.add(_ip_of(ip))
+    return found
+
+
+def _ip_of(digits: str) -> str:
+    """Decode an address of the tables: words of 32 bits, each in this host's byte order."""
+    words = [int(digits[at : at + 8], 16) for at in range(0, len(digits), 8)]
+    ip = ipaddress.ip_address(struct.pack(f"={len(words)}I", *words))
+    return str(ip.ipv4_mapped or ip if isinstance(ip, ipaddress.IPv6Address) else ip)
