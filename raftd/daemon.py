@@ -224,9 +224,9 @@ class Daemon:
         self._reloader.steps.append(member.duties.reconsider)
         self._reloader.cluster = member.duties
         watchdog = Watchdog(self.config, self._notifier, member, self.log)
-        ports = self._set_up_services(member, admin, watchdog)
         report = partial(setattr, member, "settings_problems")
         next_start = NextStart(self.config, stored_token(member.store.kv), self.log, report)
+        ports = self._set_up_services(member, admin, watchdog, next_start)
         self._reloader.on_reload = next_start.check_soon
         checking = self._loop.create_task(next_start.run(), name="next start")
         watching: asyncio.Task[None] | None = None
@@ -273,6 +273,7 @@ class Daemon:
     async def _until_stopped(self, opening: Coroutine[Any, Any, T]) -> T | None:
         """Return the result of ``opening``; None if the daemon is stopped first."""
         if will_join(self.config):
+            forget_stop(self.config.admin_socket)  # It may run for long without a socket.
             # Ready: a restart by the service manager would not help it.
             self._notifier.ready()
             self._notifier.status(f"looking for members at {', '.join(self.config.join)}")
@@ -318,12 +319,14 @@ class Daemon:
     # --- ports and metrics --------------------------------------------------------------------
 
     def _set_up_services(
-        self, member: Member, admin: AdminServer, watchdog: Watchdog
+        self, member: Member, admin: AdminServer, watchdog: Watchdog, next_start: NextStart
     ) -> list[_Port]:
         """Register the admin requests about the process; return the configured HTTP ports."""
         config = self.config
         metrics = Metrics(member, watchdog).text
-        process = ProcessService(config, self._reloader, self._events, metrics, self.log)
+        process = ProcessService(
+            config, self._reloader, self._events, metrics, self.log, next_start.settings
+        )
         admin.service.handlers |= process.handlers
         admin.service.stale_reads_need_data = True
         pages = Pages(member, watchdog, Overview(member, self._events), metrics)

@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import copy
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftd.check_config import check_restart
@@ -43,6 +43,11 @@ class NextStart:
         self._asked = asyncio.Event()
         self._token = token
         self._checked = asyncio.Event()
+        self._on_disk = config
+
+    def settings(self) -> DaemonConfig:
+        """Return the settings of the last check; the running ones if it could not read any."""
+        return self._on_disk
 
     def check_soon(self) -> asyncio.Event:
         """Ask for a check; return an event that is set when its result has been reported."""
@@ -63,8 +68,9 @@ class NextStart:
             self._asked.clear()
             checked, self._checked = self._checked, asyncio.Event()
             checked_stamp, due = stamp, loop.time() + CHECK_SECONDS
-            problems = await asyncio.to_thread(self._check, copy.copy(self._config))
-            problems = tuple(map(_for_status, problems[:_PROBLEMS_MAX]))
+            settings, found = await asyncio.to_thread(self._check, copy.copy(self._config))
+            self._on_disk = settings or self._config
+            problems = tuple(map(_for_status, found[:_PROBLEMS_MAX]))
             self._report(problems)
             checked.set()
             if problems and problems != known:
@@ -81,10 +87,12 @@ class NextStart:
             return error.errno
         return found.st_ino, found.st_size, found.st_ctime_ns
 
-    def _check(self, running: DaemonConfig) -> tuple[str, ...]:
+    def _check(self, running: DaemonConfig) -> tuple[DaemonConfig | None, Sequence[str]]:
+        """Return the settings on disk, if they can be read, and their problems."""
         try:
-            return tuple(check_restart(running, running.read_again(), self._token))
+            found = running.read_again()
+            return found, check_restart(running, found, self._token)
         except ConfigError as error:
-            return error.problems
+            return None, error.problems
         except Exception as error:  # As from a plug-in; it must not stop the node that runs.
-            return (f"the settings cannot be checked: {error!r}",)
+            return None, [f"the settings cannot be checked: {error!r}"]

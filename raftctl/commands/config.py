@@ -62,7 +62,12 @@ def show(
         headers = ["KEY", "VALUE", "ORIGIN", "CHANGED BY"] if origin else ["KEY", "VALUE"]
         out.table(headers, rows)
 
-    out.result({"items": [to_dict(item) for item in items]}, human, rows="items")
+    changes = sorted(reply.next_values.items())
+    data = {
+        "items": [to_dict(item) for item in items],
+        "next_values": {key: value for key, value in changes if not keys or key.startswith(keys)},
+    }
+    out.result(data, human, rows="items")
 
 
 loglevel = Group("loglevel", "Show or change the log level of a running node.")

@@ -76,6 +76,8 @@ def doctor(
     try:
         facts = _collect(session)
         findings = check_running(facts) + check_settings(facts)
+        # The advice of a warning may be a restart, which a failure forbids.
+        findings.sort(key=lambda finding: finding.state != FAIL)
         for flag, given in (("--config", config_file), ("--data-dir", data_dir)):
             if given:
                 session.out.warn(
@@ -119,7 +121,9 @@ def _collect(session: Session) -> RunningNode:
     # The pid of a node on another host would name some other process here.
     facts = RunningNode(status, files_max=0 if _is_remote(session) else _files_max(status.pid))
     try:
-        facts.settings = {item.key: item.value for item in session.call(admin.config()).items}
+        reply = session.call(admin.config())
+        facts.settings = {item.key: item.value for item in reply.items}
+        facts.next_values = dict(reply.next_values)
     except CtlError as error:
         if error.code != Code.PERMISSION:
             raise
@@ -183,6 +187,7 @@ def _inspect_host(
         facts.start = facts.start or shlex.join(["raftd", *file, *flags])
         facts.settings, settings = _settings(file + flags if config_file else flags, environ)
     facts.node = int(settings.get("node", {}).get("id") or node)
+    facts.join = settings.get("cluster", {}).get("join", ())
     used = settings.get("node", {}).get("data_dir") or environ.get("RAFTD_DATA_DIR")
     if node in services and not (used or known or config_file):
         used = f"{services[node]}/data"  # Its settings are gone, or hidden from this user.

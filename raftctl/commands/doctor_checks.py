@@ -72,6 +72,7 @@ class RunningNode:
 
     status: StatusReply  # Includes the status of each member that answered.
     settings: Mapping[str, str] = field(default_factory=dict)
+    next_values: Mapping[str, str] = field(default_factory=dict)  # Those that a restart changes.
     settings_refused: bool = False  # This client may not read the settings.
     files_max: int = 0  # The process's limit on open files; 0: unknown.
     resolved: Mapping[str, str] = field(default_factory=dict)  # Addresses of members' host names.
@@ -476,6 +477,7 @@ class DownNode:
     start: str = ""  # The command that starts it; empty: not known.
     settings: Sequence[str] = ()  # The errors in its settings.
     data: Mapping[str, Any] | None = None  # As `raftctl offline info` shows it.
+    join: Sequence[str] = ()  # The members that it asks at a start without data.
     data_dir: str = ""  # Where its data should be; empty: not known.
     # Why the data could not be read.
     data_code: str = ""
@@ -503,6 +505,8 @@ def check_down(facts: DownNode) -> list[Finding]:
             text, advice = f"{text}: it waits for its disk", "see the kernel's log: dmesg"
         else:
             advice = "check its log, and whether this host is overloaded; if this lasts, restart it"
+    elif _may_be_joining(facts):
+        return [_joining(facts, start), Finding("raftd", FAIL, "it does not answer", "see above")]
     elif causes := list(_causes(facts, start)):
         return [*causes, Finding("raftd", FAIL, _split(text)[0], "see above")]
     elif facts.data is not None:
@@ -519,6 +523,26 @@ def check_down(facts: DownNode) -> list[Finding]:
             "To try raftd: raftctl demo. To set up a new cluster: raftd(8), EXAMPLES"
         )
     return [Finding("raftd", FAIL, text, advice)]
+
+
+def _may_be_joining(facts: DownNode) -> bool:
+    """Return whether a running node that looks for its cluster would leave these traces."""
+    is_untouched = facts.data_code == "MISSING" and facts.stopped is None
+    return bool(facts.join) and is_untouched and not facts.settings
+
+
+def _joining(facts: DownNode, start: str) -> Finding:
+    text = (
+        f"there is no data in {facts.data_dir}: a node that joins has neither data nor an admin "
+        f"socket until a member answers at {', '.join(facts.join)}"
+    )
+    advice = in_lines(
+        'if raftd runs: its log has the reason, in "no member answers here yet"',
+        "if the node has been a member: mount its disk, or name the right --data-dir",
+        SORT_OUT,
+        f"only if it has never been one, and does not run: {start}",
+    )
+    return Finding("data", FAIL, text, advice)
 
 
 def _causes(facts: DownNode, start: str) -> Iterator[Finding]:

@@ -27,12 +27,14 @@ def _next_start(facts: RunningNode) -> Iterator[Finding]:
 
 def _bootstrap(facts: RunningNode) -> Iterator[Finding]:
     """Check what the node would do if it started without its data."""
-    mode, status = facts.settings.get("cluster.bootstrap"), facts.status
+    settings = {**facts.settings, **facts.next_values}
+    mode, status = settings.get("cluster.bootstrap"), facts.status
     # Until it is a member, a corrected --peers or --join must still be able to replace its data.
     if mode is None or not status.leader:
         return
     advice = 'set bootstrap = "never" in [cluster], or --bootstrap never'
-    peers = facts.settings.get("cluster.peers", "")
+    # With --join, a start without data creates no cluster from --peers.
+    peers = "" if settings.get("cluster.join") else settings.get("cluster.peers", "")
     if mode == "never":
         yield Finding("bootstrap", OK, "without its data, the node does not start")
     elif peers and (mode == "new" or "," not in peers):

@@ -102,11 +102,29 @@ def load(
     warnings += warnings_of(values, origins)
     kept = {name: value for name, value in environ.items() if name.startswith("RAFTD_")}
     # A second read of a pipe, as in --config <(...), would find no settings, or wait forever.
-    is_stream = file is not None and (file.is_fifo() or file.is_char_device())
-    read_again = partial(load, dict(flags), kept, file, from_file if is_stream else None)
+    if _is_stream(file):
+        read_again = partial(load, dict(flags), kept, file, from_file)
+    else:
+        read_again = partial(_load_file_again, dict(flags), kept, file)
     return DaemonConfig(
         origins=origins, read_again=read_again, file=file, warnings=tuple(warnings), **values
     )
+
+
+def _is_stream(file: Path | None) -> bool:
+    try:
+        return file is not None and (file.is_fifo() or file.is_char_device())
+    except OSError:
+        return False  # Reading it reports the error.
+
+
+def _load_file_again(
+    flags: Mapping[str, Any], environ: Mapping[str, str], file: Path | None
+) -> DaemonConfig:
+    """Like `load`, in a running node, which must not wait for the writer of a pipe."""
+    if _is_stream(file):
+        raise ConfigError(f"cannot read {file}: it has become a pipe or a device; put a file there")
+    return load(flags, environ, file)
 
 
 def _unknown_variables(environ: Mapping[str, str]) -> list[str]:

@@ -15,6 +15,7 @@ from pathlib import Path
 import pexpect  # type: ignore[import-untyped]
 import pytest
 
+from raftctl.ports import free_port
 from tests.cli.conftest import TOKEN
 from tests.harness.ctl import Ran, on, run_ctl
 from tests.harness.processes import Cluster, environment, wait_for
@@ -226,6 +227,28 @@ def test_doctor_of_nodes_that_are_down(cluster: Cluster, tmp_path: Path) -> None
     with node.client(20) as client:
         client.propose(b"after")
     assert "Nothing" not in on(cluster[2], "doctor").out
+
+
+def test_doctor_of_a_node_that_no_member_has_answered_yet() -> None:
+    with Cluster(1) as alone:
+        node, file, contact = alone[1], alone.folder / "raftd.toml", f"127.0.0.1:{free_port()}"
+        file.write_text(
+            f"node = {{id = 1, data_dir = '{node.data_dir}'}}\nadmin.socket = '{node.socket}'\n"
+            f"cluster.join = ['{contact}']\nlisten.peer = '{node.address}'\n"
+        )
+        node.arguments = ["--config", str(file)]
+        for start in (1, 2):  # The second finds the note of a stop.
+            node.start()
+            wait_for(
+                "the search",
+                lambda n=start: node.log_path.read_text().count("no member answers here yet") == n,
+            )
+            findings = on(node, "--json", "doctor", "--config", str(file)).data["findings"]
+            assert f"until a member answers at {contact}" in findings[0]["text"]
+            assert findings[0]["advice"].startswith("if raftd runs")
+            assert "stopped" not in str(findings)
+            assert "does not run here" not in str(findings)
+            assert node.terminate() == 0
 
 
 # --- debug bundle -------------------------------------------------------------------------------

@@ -1443,10 +1443,19 @@ class ConfigItem(_message.Message):
     def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ..., default_value: _Optional[str] = ..., origin: _Optional[str] = ..., reloadable: _Optional[bool] = ...) -> None: ...
 
 class ConfigReply(_message.Message):
-    __slots__ = ("items",)
+    __slots__ = ("items", "next_values")
+    class NextValuesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     ITEMS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_VALUES_FIELD_NUMBER: _ClassVar[int]
     items: _containers.RepeatedCompositeFieldContainer[ConfigItem]
-    def __init__(self, items: _Optional[_Iterable[_Union[ConfigItem, _Mapping]]] = ...) -> None: ...
+    next_values: _containers.ScalarMap[str, str]
+    def __init__(self, items: _Optional[_Iterable[_Union[ConfigItem, _Mapping]]] = ..., next_values: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class ReloadRequest(_message.Message):
     __slots__ = ()

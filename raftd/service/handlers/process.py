@@ -20,7 +20,12 @@ _EVENTS_PER_ANSWER = 100
 
 
 class ProcessService:
-    """Serves the requests that do not involve Raft; ``metrics`` returns Prometheus' text."""
+    """Serves the requests that do not involve Raft.
+
+    Args:
+        metrics: Returns Prometheus' text.
+        next_settings: Returns the settings that a restart would read; None if there is no file.
+    """
 
     def __init__(
         self,
@@ -29,8 +34,10 @@ class ProcessService:
         events: EventLog,
         metrics: Callable[[], str],
         log: Log,
+        next_settings: Callable[[], DaemonConfig] | None = None,
     ) -> None:
         self._settings = config
+        self._next_settings = next_settings or (lambda: config)
         self._reloader = reloader
         self._event_log = events
         self._metrics_text = metrics
@@ -84,7 +91,13 @@ class ProcessService:
             )
             for option in OPTIONS
         ]
-        return pb.ConfigReply(items=items)
+        upcoming = self._next_settings()
+        next_values = {
+            option.key: _text(option.shown(value))
+            for option in OPTIONS
+            if (value := getattr(upcoming, option.name)) != getattr(self._settings, option.name)
+        }
+        return pb.ConfigReply(items=items, next_values=next_values)
 
     async def _reload(self, caller: Caller, request: Request) -> Message:
         try:

@@ -59,6 +59,10 @@ def findings_of(node, check):
     return [one for one in on(node, "--json", "doctor").data["findings"] if one["check"] == check]
 
 
+def states_of(node, check):
+    return [one["state"] for one in findings_of(node, check)]
+
+
 def test_settings_with_which_the_node_would_not_start_are_reported():
     with Cluster(2) as cluster, socket.create_server(("127.0.0.1", 0)) as taken:
         node, file = cluster[1], cluster.folder / "raftd.toml"
@@ -89,11 +93,18 @@ def test_settings_with_which_the_node_would_not_start_are_reported():
             wait_for(text, lambda words=words: reports(words))
         file.unlink()  # Noticed without a reload.
         wait_for("the missing file", lambda: reports("cannot read"))
-        (finding,) = findings_of(cluster[2], "next start")
-        assert finding["state"] == "fail"
+        # First, because the advice of a warning may be a restart.
+        finding, *others = on(cluster[2], "--json", "doctor").data["findings"]
+        assert (finding["check"], finding["state"]) == ("next start", "fail")
+        assert "next start" not in {other["check"] for other in others}
         assert "node 1 would not start again: cannot read" in finding["text"]
         with node.client(DEADLINE) as client:
             assert "raftd_settings_invalid 1\n" in client.metrics()
+            os.mkfifo(file)  # Nobody writes to it.
+            with pytest.raises(AdminError, match="has become a pipe"):
+                client.reload()
+            wait_for("the pipe", lambda: reports("has become a pipe"))
+            file.unlink()
             file.write_text(good)
             wait_for("the correction", lambda: reports(""))
             assert "raftd_settings_invalid 0\n" in client.metrics()
@@ -111,7 +122,15 @@ def test_doctor_suggests_that_a_start_without_data_be_refused():
         assert 'bootstrap = "never"' in finding["advice"]
         file.write_text('[cluster]\nbootstrap = "never"')
         assert on(node, "reload").code == 0
-        assert [one["state"] for one in findings_of(node, "bootstrap")] == ["ok"]
+        assert states_of(node, "bootstrap") == ["ok"]
+        # The next start reads the file, whether or not the node has reloaded it.
+        for text, state, next_values in (
+            ("", "warn", {"cluster.bootstrap": "auto"}),
+            ("cluster.bootstrap = 'never'", "ok", {}),
+        ):
+            file.write_text(text)
+            wait_for(text, lambda state=state: states_of(node, "bootstrap") == [state])
+            assert on(node, "--json", "config", "show").data["next_values"] == next_values
         assert node.terminate() == 0
         node.data_dir.rename(cluster.folder / "not mounted")
         node.start()

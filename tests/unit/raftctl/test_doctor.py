@@ -24,6 +24,7 @@ from raftctl.commands.doctor_checks import (
     check_running,
     worst,
 )
+from raftctl.commands.doctor_settings import check_settings
 from raftctl.errors import CtlError
 from raftctl.options import Settings
 from raftctl.ports import free_port
@@ -364,3 +365,11 @@ def test_a_start_with_wrong_settings_hides_no_missing_volume(service: Path) -> N
 def test_wrong_settings_are_reported_once() -> None:
     facts = DownNode(settings=["a typo"], data=DATA, stopped=stopped(2, "a typo"))
     assert [one.check for one in check_down(facts)] == ["settings", "raftd"]
+
+
+@pytest.mark.parametrize(("join", "state"), [("", WARN), ("10.0.0.2:7001", OK)])
+def test_a_node_that_joins_creates_no_cluster_from_its_peers(join, state):
+    facts = well()
+    facts.settings = {"cluster.bootstrap": "auto", "cluster.peers": "2=10.0.0.2:7001"}
+    facts.next_values = {"cluster.join": join}
+    assert [(each.check, each.state) for each in check_settings(facts)] == [("bootstrap", state)]
