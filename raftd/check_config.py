@@ -3,12 +3,12 @@
 import importlib.util
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 
 from raftd.bootstrap import is_superseded as is_superseded
-from raftd.check_ports import addresses_of, check_ports
+from raftd.check_ports import check_ports
 from raftd.config.certificates import SecurityError
 from raftd.config.daemon_config import DaemonConfig
 from raftd.config.tls_files import load
@@ -90,11 +90,13 @@ def _check_token(config: DaemonConfig, stored: bytes | None) -> Iterator[str]:
         yield str(error)
 
 
-def check_restart(running: DaemonConfig, config: DaemonConfig, token: bytes | None) -> list[str]:
+def check_restart(
+    running: DaemonConfig, config: DaemonConfig, token: bytes | None, bound: Collection[str]
+) -> list[str]:
     """Return the problems that this process, which runs with ``running``, would have at a restart.
 
     It is called regularly, so it examines the data only if a setting about it has changed.
-    ``token`` is the `stored_token` of its data.
+    ``token`` is the `stored_token` of its data, and ``bound`` the addresses of its sockets.
     """
     problems = check_environment(config)
     if os.path.realpath(config.data_dir) != os.path.realpath(running.data_dir):
@@ -109,7 +111,7 @@ def check_restart(running: DaemonConfig, config: DaemonConfig, token: bytes | No
     return [
         *problems,
         *_check_admin_socket(config, running=config.admin_socket == running.admin_socket),
-        *check_ports(config, addresses_of(running).values()),
+        *check_ports(config, bound),
         *_check_process(config),
     ]
 

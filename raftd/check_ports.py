@@ -18,7 +18,7 @@ _LISTENING: Final = "0A"
 """The state of a listening socket in those tables."""
 
 
-def addresses_of(config: DaemonConfig) -> dict[str, str]:
+def _addresses_of(config: DaemonConfig) -> dict[str, str]:
     """Return the addresses on which a node listens, by flag."""
     addresses = {
         "--listen": config.listen,
@@ -34,8 +34,8 @@ def check_ports(config: DaemonConfig, own: Collection[str] | None) -> Iterator[s
     Args:
         own: The addresses of the running node, which a restart frees; None if they are unknown.
     """
-    yield from shared_ports(addresses_of(config), _resolve)
-    for flag, address in addresses_of(config).items():
+    yield from shared_ports(_addresses_of(config), _resolve)
+    for flag, address in _addresses_of(config).items():
         if (error := _bind_error(address, own)) is None:
             continue
         if error.errno == errno.EADDRINUSE:
@@ -69,6 +69,9 @@ def _bind_error(address: str, own: Collection[str] | None) -> OSError | None:
             with socket.socket(family, kind) as sock:
                 # With SO_REUSEADDR and no listen(), this cannot block a starting node.
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                # As the node's own sockets; for ``::`` it has a second one for IPv4.
+                if family == socket.AF_INET6 and target[0] != _ANY_IPV6:
+                    sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
                 sock.bind(target)
         except OSError as error:
             if error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
@@ -82,10 +85,10 @@ def _is_freed(ip: str, port: int, own: Collection[str] | None) -> bool:
     """Return whether an address that is in use is so only because of the node's own sockets."""
     if own is None:
         return True
-    resolved = [_resolve(host) for host, own_port in map(split_address, own) if own_port == port]
-    if not all(resolved):
-        return True  # The name may have had this address at the start.
-    own_ips = {each for ips in resolved for each in ips}
+    hosts = [host for host, own_port in map(split_address, own) if own_port == port]
+    if not all(map(is_ip_address, hosts)):
+        return True  # A name may have had this address when the node started.
+    own_ips = {each for host in hosts for each in _resolve(host)}  # In their usual spelling.
     if any(_includes(each, ip) for each in own_ips):
         return True
     if not any(_includes(ip, each) for each in own_ips):

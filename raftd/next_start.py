@@ -13,6 +13,7 @@ from typing import Final
 from raftd.check_config import check_restart
 from raftd.config.daemon_config import ConfigError, DaemonConfig
 from raftd.telemetry.logger import Log
+from raftd.transport.listen import bound_addresses
 
 _LOOK_SECONDS: Final = 2.0
 """How soon an edit of the settings file is noticed."""
@@ -68,7 +69,7 @@ class NextStart:
             self._asked.clear()
             checked, self._checked = self._checked, asyncio.Event()
             checked_stamp, due = stamp, loop.time() + CHECK_SECONDS
-            settings, found = await asyncio.to_thread(self._check, copy.copy(self._config))
+            settings, found = await self._check_in_thread()
             self._on_disk = settings or self._config
             problems = tuple(map(_for_status, found[:_PROBLEMS_MAX]))
             self._report(problems)
@@ -79,6 +80,14 @@ class NextStart:
                 self._log.info("settings allow a start again")
             known = problems
 
+    async def _check_in_thread(self) -> tuple[DaemonConfig | None, Sequence[str]]:
+        while True:
+            bound = bound_addresses()
+            result = await asyncio.to_thread(self._check, copy.copy(self._config), bound)
+            # A port that the starting node has bound meanwhile would look like another's.
+            if bound == bound_addresses():
+                return result
+
     def _stamp(self) -> object:
         assert self._file is not None
         try:
@@ -87,11 +96,13 @@ class NextStart:
             return error.errno
         return found.st_ino, found.st_size, found.st_ctime_ns
 
-    def _check(self, running: DaemonConfig) -> tuple[DaemonConfig | None, Sequence[str]]:
+    def _check(
+        self, running: DaemonConfig, bound: set[str]
+    ) -> tuple[DaemonConfig | None, Sequence[str]]:
         """Return the settings on disk, if they can be read, and their problems."""
         try:
             found = running.read_again()
-            return found, check_restart(running, found, self._token)
+            return found, check_restart(running, found, self._token, bound)
         except ConfigError as error:
             return None, error.problems
         except Exception as error:  # As from a plug-in; it must not stop the node that runs.

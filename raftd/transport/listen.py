@@ -5,6 +5,7 @@ import asyncio
 import errno
 import itertools
 import socket
+import weakref
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -24,6 +25,14 @@ _RESERVE_PAUSE: Final = 0.001
 Accepted = Callable[[socket.socket, Any], float | None]
 """Takes a new socket and its peer's address; may return seconds to wait before the next one."""
 
+_LISTENERS: Final[weakref.WeakSet[socket.socket]] = weakref.WeakSet()
+
+
+def bound_addresses() -> set[str]:
+    """Return the IP addresses and ports that `listen` has bound in this process, and still has."""
+    bound = (each.getsockname()[:2] for each in _LISTENERS if each.fileno() >= 0)
+    return {f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip, port in bound}
+
 
 async def listen(
     address: str,
@@ -38,7 +47,9 @@ async def listen(
     Raises:
         OSError: The address cannot be bound.
     """
-    return [serve(each, accepted, failed) for each in await _listeners(*split_address(address))]
+    listeners = await _listeners(*split_address(address))
+    _LISTENERS.update(listeners)
+    return [serve(each, accepted, failed) for each in listeners]
 
 
 def serve(

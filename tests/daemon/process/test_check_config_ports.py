@@ -1,16 +1,21 @@
 """While a node runs, --check-config takes only the ports that it really has for its own."""
 
+import asyncio
 import socket
 import subprocess
 import sys
 from contextlib import ExitStack
+from unittest.mock import Mock
 
 import pytest
 
 from raftctl.ports import free_port
 from raftd.check_config import check_restart
+from raftd.check_ports import check_ports
 from raftd.config.daemon_config import load
-from tests.harness.processes import environment, running_cluster
+from raftd.next_start import NextStart
+from raftd.transport.listen import listen
+from tests.harness.processes import DEADLINE, Cluster, environment, running_cluster
 
 
 def listening(ip, port):
@@ -51,7 +56,7 @@ def test_the_same_port_on_another_address_is_not_the_nodes(short_dir, own, other
     with ExitStack() as stack:
         for ip in filter(None, (own, other)):
             stack.enter_context(listening(ip, port))
-        problems = check_restart(running, following, None)
+        problems = check_restart(running, following, None, [f"{own}:{port}"])
     assert problems == is_taken * [f"--metrics-listen {wanted}:{port} is in use by another process"]
 
 
@@ -79,3 +84,75 @@ def test_a_new_port_that_another_process_has_is_reported():
         with socket.create_server(("127.0.0.2", port)):
             assert check().returncode == 0
             assert "in use" in check("--listen", f"127.0.0.2:{port}").stderr
+
+
+MOVING_NAME = """
+import pathlib, socket
+def look_up(host, *more, real=socket.getaddrinfo, **named):
+    return real(pathlib.Path("ip").read_text() if host == "moving.test" else host, *more, **named)
+socket.getaddrinfo = look_up
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs several addresses of the loopback")
+def test_a_node_owns_the_address_that_its_name_had_at_the_start():
+    port = free_port()
+    with Cluster(1) as cluster, listening("127.0.0.2", port):
+        node, file, ip = cluster[1], cluster.folder / "raftd.toml", cluster.folder / "ip"
+        ip.write_text("127.0.0.1")
+        file.write_text(f"http.listen = 'moving.test:{port}'")
+        node.customize(MOVING_NAME)
+        node.arguments += ["--config", str(file)]
+        cluster.start()
+        ip.write_text("127.0.0.2")
+        with node.client(DEADLINE) as client:
+            client.reload()
+            (problem,) = client.status().settings_problems
+            assert "in use by another process" in problem
+            file.write_text(f"http.listen = '127.0.0.1:{port}'")
+            client.reload()
+            assert not client.status().settings_problems
+
+
+def with_metrics_at(address):
+    return load(
+        {"node_id": 1, "peers": f"1=127.0.0.1:{free_port()}", "metrics_listen": address}, {}
+    )
+
+
+def test_from_outside_a_name_may_stand_for_any_address():
+    port = free_port()
+    with listening("127.0.0.1", port):
+        config = with_metrics_at(f"127.0.0.1:{port}")
+        assert not list(check_ports(config, [f"localhost:{port}"]))
+        assert list(check_ports(config, [f"localhost:{port + 1}"]))
+
+
+def test_a_mapped_address_on_which_no_node_can_listen_is_reported():
+    (problem,) = check_ports(with_metrics_at(f"[::ffff:127.0.0.1]:{free_port()}"), [])
+    assert problem.startswith("cannot listen on --metrics-listen")
+
+
+def test_a_port_that_the_node_binds_during_a_check_is_its_own(short_dir):
+    flags = {"data_dir": str(short_dir), "admin_socket": str(short_dir / "1.sock")}
+    config = load({**flags, "node_id": 1, "peers": f"1=127.0.0.1:{free_port()}"}, {})
+    read_again, accepting, reports = config.read_again, [], []
+
+    async def main():
+        loop = asyncio.get_running_loop()
+
+        def bind_and_read():
+            if not accepting:
+                binding = asyncio.run_coroutine_threadsafe(listen(config.listen, Mock()), loop)
+                accepting.extend(binding.result())
+            return read_again()
+
+        config.read_again = bind_and_read
+        next_start = NextStart(config, None, Mock(), reports.append)
+        checking = asyncio.create_task(next_start.run())
+        await next_start.check_soon().wait()
+        checking.cancel()
+
+    asyncio.run(main())
+    assert accepting
+    assert reports == [()]

@@ -193,7 +193,7 @@ def test_the_checks_resolve_names_as_a_start_does(tmp_path, monkeypatch, name, v
     port = free_port()
     flags = {"peers": f"1=127.0.0.1:{port}", "data_dir": "data", "admin_socket": "s"}
     edited = settings(**flags, **{name: value.format(port=port)})
-    for problems in (check_start(edited), check_restart(settings(**flags), edited, None)):
+    for problems in (check_start(edited), check_restart(settings(**flags), edited, None, [])):
         assert len(problems) == bool(words), problems
         assert all(words in problem for problem in problems)
 
@@ -212,7 +212,7 @@ def test_an_address_that_the_host_has_lost_prevents_a_restart(tmp_path, monkeypa
     with socket.create_server(("127.0.0.1", 0)) as own:
         peers = f"1=127.0.0.1:{own.getsockname()[1]}"
         running = settings(peers=peers, data_dir="data", admin_socket="s")
-        assert check_restart(running, running, None) == []
+        assert check_restart(running, running, None, [running.listen]) == []
         monkeypatch.setattr(socket.socket, "bind", lost)
-        (problem,) = check_restart(running, running, None)
+        (problem,) = check_restart(running, running, None, [running.listen])
         assert "cannot listen on --listen" in problem
