@@ -46,6 +46,7 @@ STYLES: Final = {OK: "green", WARN: "yellow", FAIL: "red"}
 PROBES: Final = 50
 PROBE_SECONDS_MAX: Final = 3.0
 CONNECT_SECONDS: Final = 1.0
+CHECK_SECONDS: Final = 30
 SERVICES: Final = "/var/lib/raftd/[1-9]*"
 UNIT_SETTINGS: Final = ("/etc/raftd/{}.toml", "/etc/default/raftd-{}")
 UNITS: Final = ("/etc/systemd/system/raftd@.service", "/lib/systemd/system/raftd@.service")
@@ -187,6 +188,7 @@ def _inspect_host(
         facts.start = facts.start or shlex.join(["raftd", *file, *flags])
         facts.settings, settings = _settings(file + flags if config_file else flags, environ)
     facts.node = int(settings.get("node", {}).get("id") or node)
+    facts.has_read_settings = bool(settings)
     facts.join = settings.get("cluster", {}).get("join", ())
     used = settings.get("node", {}).get("data_dir") or environ.get("RAFTD_DATA_DIR")
     if node in services and not (used or known or config_file):
@@ -274,11 +276,17 @@ def _settings(
             env=os.environ | environ,
             capture_output=True,
             text=True,
-            timeout=30,
+            timeout=CHECK_SECONDS,
             check=False,
         )
 
-    checked, printed = run("--check-config"), run("--print-config", "--json")
+    try:
+        checked, printed = run("--check-config"), run("--print-config", "--json")
+    except subprocess.TimeoutExpired:
+        return [
+            f"raftd --check-config did not end within {CHECK_SECONDS} s: the settings file, or a "
+            "file that it names, may be a pipe or on a disk that hangs"
+        ], {}
     settings = json.loads(printed.stdout) if printed.returncode == 0 else {}
     if checked.returncode == 0:
         return [], settings

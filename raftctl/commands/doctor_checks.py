@@ -466,6 +466,9 @@ def _refused(facts: RunningNode) -> Iterator[Finding]:
 # --- a node that does not answer --------------------------------------------------------------
 
 
+_JOIN_LOG: Final = 'its log says why it waits, in "no member answers here yet"'
+
+
 @dataclass
 class DownNode:
     """The facts collected on the host of a node that does not answer."""
@@ -477,6 +480,7 @@ class DownNode:
     start: str = ""  # The command that starts it; empty: not known.
     settings: Sequence[str] = ()  # The errors in its settings.
     data: Mapping[str, Any] | None = None  # As `raftctl offline info` shows it.
+    has_read_settings: bool = False
     join: Sequence[str] = ()  # The members that it asks at a start without data.
     data_dir: str = ""  # Where its data should be; empty: not known.
     # Why the data could not be read.
@@ -537,7 +541,7 @@ def _joining(facts: DownNode, start: str) -> Finding:
         f"socket until a member answers at {', '.join(facts.join)}"
     )
     advice = in_lines(
-        'if raftd runs: its log has the reason, in "no member answers here yet"',
+        f"if raftd runs: {_JOIN_LOG}",
         "if the node has been a member: mount its disk, or name the right --data-dir",
         SORT_OUT,
         f"only if it has never been one, and does not run: {start}",
@@ -585,6 +589,7 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
             "if the node has run before: mount its disk, or name the right --data-dir",
             SORT_OUT,
             f"only if it has never run: {start}",
+            "" if stopped or facts.has_read_settings else f"if raftd runs with --join: {_JOIN_LOG}",
         )
         yield Finding("data", FAIL, f"there is no data in {facts.data_dir}", advice)
     elif facts.data_code == "CORRUPT":

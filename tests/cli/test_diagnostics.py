@@ -248,6 +248,9 @@ def test_doctor_of_a_node_that_no_member_has_answered_yet() -> None:
             assert findings[0]["advice"].startswith("if raftd runs")
             assert "stopped" not in str(findings)
             assert "does not run here" not in str(findings)
+            without_settings = on(node, "doctor", "--data-dir", str(node.data_dir)).out
+            assert "if raftd runs with --join" in without_settings
+            assert "is still starting" in on(node, "status").err
             assert node.terminate() == 0
 
 

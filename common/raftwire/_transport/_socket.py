@@ -258,7 +258,7 @@ def cannot_connect(path: str, error: OSError) -> AdminError:
     if error.errno in (EACCES, EPERM):
         code, why = Code.PERMISSION, "no permission to connect"
     elif error.errno == ENOENT:
-        why = "no such socket: raftd does not run here"
+        why = "no such socket: raftd does not run here, or is still starting"
         if "/" not in path and path.rpartition(":")[2].isdigit() and ":" in path:
             hint = f"for a client port, write https://{path}"
     elif error.errno == ECONNREFUSED:

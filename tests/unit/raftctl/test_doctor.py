@@ -373,3 +373,11 @@ def test_a_node_that_joins_creates_no_cluster_from_its_peers(join, state):
     facts.settings = {"cluster.bootstrap": "auto", "cluster.peers": "2=10.0.0.2:7001"}
     facts.next_values = {"cluster.join": join}
     assert [(each.check, each.state) for each in check_settings(facts)] == [("bootstrap", state)]
+
+
+def test_settings_that_cannot_be_read_in_time_are_a_finding(tmp_path, monkeypatch):
+    os.mkfifo(pipe := tmp_path / "raftd.toml")
+    monkeypatch.setattr(doctor, "CHECK_SECONDS", 0.1)
+    (problem,), settings = doctor._settings(["--config", str(pipe)], {})
+    assert "may be a pipe" in problem
+    assert not settings
