@@ -10,6 +10,7 @@ from typing import Final
 
 from raftd.config.daemon_config import DaemonConfig, shared_ports
 from raftd.config.values import ALL_INTERFACES, is_ip_address
+from raftd.transport.listen import ip_of
 from raftwire.values import split_address
 
 _ANY_IPV4, _ANY_IPV6 = ALL_INTERFACES
@@ -51,7 +52,7 @@ def check_ports(config: DaemonConfig, own: Collection[str] | None) -> Iterator[s
 
 def _resolve(host: str) -> list[str]:
     try:
-        return [str(found[4][0]) for found in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)]
+        return [ip_of(found[4]) for found in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)]
     except OSError:
         return []  # `_bind_error` reports it.
 
@@ -76,7 +77,7 @@ def _bind_error(address: str, own: Collection[str] | None) -> OSError | None:
         except OSError as error:
             if error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                 unavailable.append(error)
-            elif error.errno != errno.EADDRINUSE or not _is_freed(str(target[0]), port, own):
+            elif error.errno != errno.EADDRINUSE or not _is_freed(ip_of(target), port, own):
                 return error
     return unavailable[0] if len(unavailable) == len(found) else None
 
@@ -94,7 +95,8 @@ def _is_freed(ip: str, port: int, own: Collection[str] | None) -> bool:
     if not any(_includes(ip, each) for each in own_ips):
         return False
     # The node moves to all interfaces, so its own socket hides any other from bind().
-    return not any(_includes(ip, each) for each in _listening_ips(port) - own_ips)
+    others = _listening_ips(port) - {each.partition("%")[0] for each in own_ips}
+    return not any(_includes(ip, each) for each in others)
 
 
 def _includes(ip: str, other: str) -> bool:
@@ -103,7 +105,7 @@ def _includes(ip: str, other: str) -> bool:
 
 
 def _listening_ips(port: int) -> set[str]:
-    """Return the addresses on which any process listens at a port, where Linux tells them."""
+    """Return the addresses on which any process listens at a port: on Linux, without zones."""
     found = set()
     for table in _SOCKET_TABLES:
         try:
@@ -114,11 +116,11 @@ def _listening_ips(port: int) -> set[str]:
             _, local, _, state, *_ = row.split()
             ip, _, local_port = local.partition(":")
             if state == _LISTENING and int(local_port, 16) == port:
-                found.add(_ip_of(ip))
+                found.add(_decode_ip(ip))
     return found
 
 
-def _ip_of(digits: str) -> str:
+def _decode_ip(digits: str) -> str:
     """Decode an address of the tables: words of 32 bits, each in this host's byte order."""
     words = [int(digits[at : at + 8], 16) for at in range(0, len(digits), 8)]
     ip = ipaddress.ip_address(struct.pack(f"={len(words)}I", *words))

@@ -28,9 +28,16 @@ Accepted = Callable[[socket.socket, Any], float | None]
 _LISTENERS: Final[weakref.WeakSet[socket.socket]] = weakref.WeakSet()
 
 
+def ip_of(address: tuple[Any, ...]) -> str:
+    """Return the IP address in a socket's address, with the zone of a link-local one."""
+    ip, _, *ipv6 = address
+    return f"{ip}%{ipv6[1]}" if ipv6 and ipv6[1] else str(ip)
+
+
 def bound_addresses() -> set[str]:
     """Return the IP addresses and ports that `listen` has bound in this process, and still has."""
-    bound = (each.getsockname()[:2] for each in _LISTENERS if each.fileno() >= 0)
+    names = (each.getsockname() for each in _LISTENERS if each.fileno() >= 0)
+    bound = ((ip_of(name), name[1]) for name in names)
     return {f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip, port in bound}
 
 

@@ -1,6 +1,7 @@
 """While a node runs, --check-config takes only the ports that it really has for its own."""
 
 import asyncio
+import errno
 import socket
 import subprocess
 import sys
@@ -156,3 +157,15 @@ def test_a_port_that_the_node_binds_during_a_check_is_its_own(short_dir):
     asyncio.run(main())
     assert accepting
     assert reports == [()]
+
+
+@pytest.mark.parametrize(("zone", "is_taken"), [(1, False), (2, True)])
+def test_a_link_local_address_in_another_zone_is_not_the_nodes(monkeypatch, zone, is_taken):
+    def bind(sock, target):
+        if sock.family == socket.AF_INET6:
+            raise OSError(errno.EADDRINUSE, "in use")
+
+    listening("::1", 0).close()
+    config = with_metrics_at(f"[fe80::1%{zone}]:9000")
+    monkeypatch.setattr(socket.socket, "bind", bind)
+    assert len(list(check_ports(config, ["[fe80::1%1]:9000"]))) == is_taken
