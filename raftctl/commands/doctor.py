@@ -47,6 +47,7 @@ PROBES: Final = 50
 PROBE_SECONDS_MAX: Final = 3.0
 CONNECT_SECONDS: Final = 1.0
 CHECK_SECONDS: Final = 30
+STORE_NAMES: Final = frozenset({"identity.json", "db"})
 SERVICES: Final = "/var/lib/raftd/[1-9]*"
 UNIT_SETTINGS: Final = ("/etc/raftd/{}.toml", "/etc/default/raftd-{}")
 UNITS: Final = ("/etc/systemd/system/raftd@.service", "/lib/systemd/system/raftd@.service")
@@ -310,7 +311,9 @@ def _inspect_data(folder: Path, facts: DownNode) -> None:
     try:
         facts.data = run_tool("info", {"data_dir": os.path.abspath(folder), "read_only": False})
     except CtlError as error:
-        facts.data_code, facts.data_text = error.code, error.message
+        # A new volume is not empty: it has lost+found.
+        is_unused = error.code == "PRECONDITION" and STORE_NAMES.isdisjoint(os.listdir(folder))
+        facts.data_code, facts.data_text = "MISSING" if is_unused else error.code, error.message
 
 
 def _disk(folder: Path) -> Iterator[Finding]:

@@ -237,7 +237,7 @@ def test_doctor_of_a_node_that_no_member_has_answered_yet() -> None:
             f"cluster.join = ['{contact}']\nlisten.peer = '{node.address}'\n"
         )
         node.arguments = ["--config", str(file)]
-        for start in (1, 2):  # The second finds the note of a stop.
+        for start in (1, 2):  # The second finds the note of a stop, and a new volume.
             node.start()
             wait_for(
                 "the search",
@@ -252,6 +252,8 @@ def test_doctor_of_a_node_that_no_member_has_answered_yet() -> None:
             assert "if raftd runs with --join" in without_settings
             assert "is still starting" in on(node, "status").err
             assert node.terminate() == 0
+            node.data_dir.mkdir(0o700, exist_ok=True)
+            (node.data_dir / "lost+found").mkdir(exist_ok=True)
 
 
 # --- debug bundle -------------------------------------------------------------------------------
