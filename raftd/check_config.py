@@ -18,7 +18,13 @@ from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
 from raftd.state_machine.registry import UnknownStateMachine, create
 from raftd.storage import keys
 from raftd.storage.damage import refuse_damaged
-from raftd.storage.data_dir import LOCK_FILE, cannot_open, check_data_dir, is_initialized
+from raftd.storage.data_dir import (
+    LOCK_FILE,
+    cannot_open,
+    check_data_dir,
+    check_name,
+    is_initialized,
+)
 from raftd.storage.identity import (
     SIDE_IDENTITY,
     Identity,
@@ -180,6 +186,7 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
         yield f"--data-dir {directory}: {parent} may not be read and written by user {os.geteuid()}"
     else:
         try:
+            check_name(directory)
             if (
                 parent == directory
                 and _owner_check_applies(directory)

@@ -14,6 +14,7 @@ from raftd.check_config import check_restart
 from raftd.config.daemon_config import ConfigError, DaemonConfig
 from raftd.telemetry.logger import Log
 from raftd.transport.listen import bound_addresses
+from raftwire.errors import encodable
 
 _LOOK_SECONDS: Final = 2.0
 """How soon an edit of the settings file is noticed."""
@@ -25,7 +26,7 @@ _TEXT_MAX: Final = 500
 
 def _for_status(problem: str) -> str:
     """Return a text of bounded length that protobuf accepts, whatever bytes a path has."""
-    return problem[:_TEXT_MAX].encode(errors="backslashreplace").decode()
+    return encodable(problem[:_TEXT_MAX])
 
 
 class NextStart:

@@ -9,7 +9,14 @@ from raftd.legacy.directory import prepare, readable
 from raftd.offline.protocol import Arguments
 from raftd.snapshot.files import files_in
 from raftd.storage.bounds import SIDE_BOUNDS
-from raftd.storage.data_dir import DB_DIR, DirectoryLock, check_data_dir, exists, is_open
+from raftd.storage.data_dir import (
+    DB_DIR,
+    DirectoryLock,
+    check_data_dir,
+    check_name,
+    exists,
+    is_open,
+)
 from raftd.storage.identity import SIDE_IDENTITY, IdentityError, NotInitialized
 from raftd.storage.kvstore import DataChanged, DataDirError, StoreError
 from raftd.storage.log_store import LogStore
@@ -28,6 +35,7 @@ def locked(arguments: Arguments) -> Iterator[Path]:
     path = Path(arguments["data_dir"])
     if not exists(path) or not path.is_dir():
         raise DataDirError(f"there is no directory {path}: is it the right one? is its disk there?")
+    check_name(path)
     prepare(path)
     if arguments.get("read_only"):
         yield path

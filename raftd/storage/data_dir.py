@@ -72,12 +72,24 @@ def forget_locks() -> None:
 os.register_at_fork(after_in_child=forget_locks)
 
 
+def check_name(data_dir: Path) -> None:
+    """Raise DataDirError if the path is not UTF-8, which rocksdict needs."""
+    try:
+        str(data_dir).encode()
+    except UnicodeEncodeError:
+        raise DataDirError(
+            f"the path of data directory {os.fsencode(data_dir)!r} is not UTF-8: rename it, or"
+            " give --data-dir a symbolic link to it"
+        ) from None
+
+
 def check_data_dir(data_dir: Path) -> None:
     """Raise DataDirError unless the directory is usable and safe from other users.
 
     A mode that is too permissive is corrected, because Kubernetes widens it whenever it mounts a
     volume with fsGroup.
     """
+    check_name(data_dir)
     try:
         found = os.stat(data_dir)
     except FileNotFoundError:

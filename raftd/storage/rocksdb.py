@@ -40,6 +40,7 @@ from raftd.storage.data_dir import (
     DirectoryLock,
     cannot_open,
     check_data_dir,
+    check_name,
     exists,
     io_errors,
     is_initialized,
@@ -204,6 +205,7 @@ class RocksStore:
         The remains of a creation that did not finish are removed first.
         """
         path = Path(data_dir)
+        check_name(path)
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:

@@ -13,7 +13,7 @@ from raftd.telemetry import logger as logging
 from raftd.telemetry.events import EventLog
 from raftd.telemetry.logger import Log
 from raftwire.admin import Request
-from raftwire.errors import AdminError, Code
+from raftwire.errors import AdminError, Code, encodable
 from raftwire.proto import admin_pb2 as pb
 
 _EVENTS_PER_ANSWER = 100
@@ -86,7 +86,7 @@ class ProcessService:
                 default_value=_text(option.shown(option.default)),
                 origin="cluster"
                 if option.name in overrides
-                else self._settings.origins[option.name],
+                else encodable(self._settings.origins[option.name]),
                 reloadable=option.reload,
             )
             for option in OPTIONS
@@ -153,4 +153,4 @@ def _text(value: object) -> str:
         return ",".join(f"{key}={item}" for key, item in value.items())
     if isinstance(value, list):
         return ",".join(map(str, value))
-    return str(value)
+    return encodable(str(value))  # A path need not be UTF-8.

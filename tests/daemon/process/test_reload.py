@@ -186,3 +186,19 @@ def test_a_refused_reload_is_answered_after_the_check():
             with pytest.raises(AdminError, match="max_clients"):
                 client.reload()
             assert client.status().settings_problems
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems refuse such names")
+def test_settings_are_shown_although_their_paths_are_not_utf_8():
+    with Cluster(1) as cluster:
+        node, home = cluster[1], cluster.folder / os.fsdecode(b"caf\xe9")
+        home.mkdir()
+        (file := home / "raftd.toml").write_text("log.level = 'info'")
+        node.arguments += ["--config", str(file)]
+        node.variables["HOME"] = str(home)
+        cluster.start()
+        file.write_text("log.level = 'info'\nlog.file = '~/raftd.log'")
+        with node.client(DEADLINE) as client:
+            assert "caf\\udce9" in settings_of(client)["log.level"][1]
+            changed = wait_for("the edit", lambda: client.config().next_values.get("log.file"))
+            assert changed.endswith("caf\\udce9/raftd.log")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,7 +13,8 @@ from typing import Any
 import pytest
 
 from raftwire import AdminError, Code
-from tests.harness.processes import Cluster, Node, wait_for
+from tests.harness.ctl import run_ctl
+from tests.harness.processes import DEADLINE, Cluster, Node, wait_for
 
 
 @pytest.fixture(scope="module")
@@ -190,3 +193,27 @@ def test_bootstrap_never_creates_no_data_directory() -> None:
         assert cluster[1].terminate() == 0
         cluster[1].start("--bootstrap", "never")
         cluster.settle()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems refuse such names")
+def test_data_at_a_path_that_is_not_utf_8_is_not_called_damaged() -> None:
+    with Cluster(1) as cluster:
+        node, odd = cluster[1], cluster.folder / os.fsdecode(b"caf\xe9")
+
+        def is_refused() -> bool:
+            node.start("--data-dir", str(odd))
+            return node.wait() == 4 and "not UTF-8" in logged(node, "raftd stops")[-1]["reason"]
+
+        assert is_refused()
+        assert not odd.exists()
+        cluster.start()
+        with node.client(DEADLINE) as client:
+            client.kv.put("k", "v")
+        assert node.terminate() == 0
+        node.data_dir.rename(odd)
+        assert is_refused()
+        assert "not UTF-8" in run_ctl("offline", "info", "--data-dir", str(odd)).err
+        node.data_dir.symlink_to(odd)
+        cluster.start()
+        with node.client(DEADLINE) as client:
+            assert client.kv.get("k").value == b"v"
