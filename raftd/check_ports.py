@@ -4,13 +4,14 @@ import errno
 import ipaddress
 import socket
 import struct
+from collections import Counter
 from collections.abc import Collection, Iterator
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from raftd.config.daemon_config import DaemonConfig, shared_ports
 from raftd.config.values import ALL_INTERFACES, is_ip_address
-from raftd.transport.listen import ip_of
+from raftd.transport.listen import ip_of, without_needless_zone
 from raftwire.values import split_address
 
 _ANY_IPV4, _ANY_IPV6 = ALL_INTERFACES
@@ -50,9 +51,15 @@ def check_ports(config: DaemonConfig, own: Collection[str] | None) -> Iterator[s
             yield f"cannot listen on {flag} {address}: {error.strerror}"
 
 
+def _look_up(host: str, port: int) -> list[tuple[int, tuple[Any, ...]]]:
+    """Return the families and socket addresses of a host."""
+    found = socket.getaddrinfo(without_needless_zone(host), port, type=socket.SOCK_STREAM)
+    return [(family, target) for family, _, _, _, target in found]
+
+
 def _resolve(host: str) -> list[str]:
     try:
-        return [ip_of(found[4]) for found in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)]
+        return [ip_of(target) for _, target in _look_up(host, 0)]
     except OSError:
         return []  # `_bind_error` reports it.
 
@@ -61,13 +68,13 @@ def _bind_error(address: str, own: Collection[str] | None) -> OSError | None:
     """Return the error that would prevent binding to ``address`` once ``own`` is free, or None."""
     host, port = split_address(address)
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        found = _look_up(host, port)
     except OSError as error:
         return error
     unavailable = []
-    for family, kind, _, _, target in found:
+    for family, target in found:
         try:
-            with socket.socket(family, kind) as sock:
+            with socket.socket(family) as sock:
                 # With SO_REUSEADDR and no listen(), this cannot block a starting node.
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 # As the node's own sockets; for ``::`` it has a second one for IPv4.
@@ -95,7 +102,7 @@ def _is_freed(ip: str, port: int, own: Collection[str] | None) -> bool:
     if not any(_includes(ip, each) for each in own_ips):
         return False
     # The node moves to all interfaces, so its own socket hides any other from bind().
-    others = _listening_ips(port) - {each.partition("%")[0] for each in own_ips}
+    others = Counter(_listening_ips(port)) - Counter(each.partition("%")[0] for each in own_ips)
     return not any(_includes(ip, each) for each in others)
 
 
@@ -104,9 +111,8 @@ def _includes(ip: str, other: str) -> bool:
     return ip in (other, _ANY_IPV6) or (ip == _ANY_IPV4 and ":" not in other)
 
 
-def _listening_ips(port: int) -> set[str]:
-    """Return the addresses on which any process listens at a port: on Linux, without zones."""
-    found = set()
+def _listening_ips(port: int) -> Iterator[str]:
+    """Yield the address of each socket that listens at a port: on Linux, without zones."""
     for table in _SOCKET_TABLES:
         try:
             rows = Path(table).read_text().splitlines()[1:]
@@ -116,8 +122,7 @@ def _listening_ips(port: int) -> set[str]:
             _, local, _, state, *_ = row.split()
             ip, _, local_port = local.partition(":")
             if state == _LISTENING and int(local_port, 16) == port:
-                found.add(_decode_ip(ip))
-    return found
+                yield _decode_ip(ip)
 
 
 def _decode_ip(digits: str) -> str:

@@ -3,6 +3,7 @@
 import _socket
 import asyncio
 import errno
+import ipaddress
 import itertools
 import socket
 import weakref
@@ -26,6 +27,13 @@ Accepted = Callable[[socket.socket, Any], float | None]
 """Takes a new socket and its peer's address; may return seconds to wait before the next one."""
 
 _LISTENERS: Final[weakref.WeakSet[socket.socket]] = weakref.WeakSet()
+
+
+def without_needless_zone(host: str) -> str:
+    """Drop the zone of an address that is not link-local: bind ignores it, and glibc may fail."""
+    if is_ip_address(host) and not ipaddress.ip_address(host).is_link_local:
+        return host.partition("%")[0]
+    return host
 
 
 def ip_of(address: tuple[Any, ...]) -> str:
@@ -110,6 +118,7 @@ async def _listeners(host: str, port: int) -> list[socket.socket]:
     """Return listening sockets, one for each address of ``host``; ``::`` includes IPv4."""
     targets: dict[tuple[int, Any], None]
     if is_ip_address(host):
+        host = without_needless_zone(host)
         numeric = socket.AI_PASSIVE | socket.AI_NUMERICHOST
         # A program's wrapper of `socket.getaddrinfo` may block, fail or filter the address out.
         found = _socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=numeric)

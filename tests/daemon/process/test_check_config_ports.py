@@ -15,7 +15,7 @@ from raftd.check_config import check_restart
 from raftd.check_ports import check_ports
 from raftd.config.daemon_config import load
 from raftd.next_start import NextStart
-from raftd.transport.listen import listen
+from raftd.transport.listen import bound_addresses, listen
 from tests.harness.processes import DEADLINE, Cluster, environment, running_cluster
 
 
@@ -169,3 +169,27 @@ def test_a_link_local_address_in_another_zone_is_not_the_nodes(monkeypatch, zone
     config = with_metrics_at(f"[fe80::1%{zone}]:9000")
     monkeypatch.setattr(socket.socket, "bind", bind)
     assert len(list(check_ports(config, ["[fe80::1%1]:9000"]))) == is_taken
+
+
+def test_a_move_to_all_interfaces_meets_the_same_address_in_another_zone(monkeypatch):
+    with listening("::1", port := free_port()):  # So that bind() fails.
+        config, own = with_metrics_at(f"[::]:{port}"), [f"[fe80::1%1]:{port}"]
+        for sockets in (1, 2):
+            monkeypatch.setattr(
+                "raftd.check_ports._listening_ips", lambda _, n=sockets: n * ["fe80::1"]
+            )
+            assert len(list(check_ports(config, own))) == sockets - 1
+
+
+@pytest.mark.parametrize("zone", ["1", socket.if_indextoname(1)])
+def test_the_zone_of_an_address_that_is_not_link_local_is_ignored(zone):
+    listening("::1", 0).close()
+    config = with_metrics_at(f"[::1%{zone}]:{free_port()}")
+
+    async def main():
+        accepting = await listen(config.metrics_listen, Mock())
+        assert len(accepting) == 1
+        assert not list(check_ports(config, bound_addresses()))
+        assert not list(check_ports(config, [config.metrics_listen]))
+
+    asyncio.run(main())
