@@ -9,6 +9,7 @@ import re
 import shlex
 import shutil
 import socket
+import stat
 import subprocess
 import tempfile
 import time
@@ -47,7 +48,6 @@ PROBES: Final = 50
 PROBE_SECONDS_MAX: Final = 3.0
 CONNECT_SECONDS: Final = 1.0
 CHECK_SECONDS: Final = 30
-STORE_NAMES: Final = frozenset({"identity.json", "db"})
 SERVICES: Final = "/var/lib/raftd/[1-9]*"
 UNIT_SETTINGS: Final = ("/etc/raftd/{}.toml", "/etc/default/raftd-{}")
 UNITS: Final = ("/etc/systemd/system/raftd@.service", "/lib/systemd/system/raftd@.service")
@@ -299,6 +299,9 @@ def _settings(
 def _inspect_data(folder: Path, facts: DownNode) -> None:
     try:
         names = os.listdir(folder)
+        # A new volume counts as empty, unless it is shared by all users, which a start refuses.
+        if names == ["lost+found"] and not folder.stat().st_mode & stat.S_ISVTX:
+            names = []
     except (FileNotFoundError, NotADirectoryError):
         names = []
     except OSError as error:
@@ -311,9 +314,7 @@ def _inspect_data(folder: Path, facts: DownNode) -> None:
     try:
         facts.data = run_tool("info", {"data_dir": os.path.abspath(folder), "read_only": False})
     except CtlError as error:
-        # A new volume is not empty: it has lost+found.
-        is_unused = error.code == "PRECONDITION" and STORE_NAMES.isdisjoint(os.listdir(folder))
-        facts.data_code, facts.data_text = "MISSING" if is_unused else error.code, error.message
+        facts.data_code, facts.data_text = error.code, error.message
 
 
 def _disk(folder: Path) -> Iterator[Finding]:

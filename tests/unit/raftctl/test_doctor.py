@@ -381,3 +381,11 @@ def test_settings_that_cannot_be_read_in_time_are_a_finding(tmp_path, monkeypatc
     (problem,), settings = doctor._settings(["--config", str(pipe)], {})
     assert "may be a pipe" in problem
     assert not settings
+
+
+@pytest.mark.parametrize(("mode", "code"), [(0o700, "MISSING"), (0o1777, "PRECONDITION")])
+def test_a_new_volume_is_empty_unless_a_start_refuses_it(tmp_path, mode, code):
+    (tmp_path / "lost+found").mkdir()
+    tmp_path.chmod(mode)
+    doctor._inspect_data(tmp_path, facts := DownNode())
+    assert facts.data_code == code
