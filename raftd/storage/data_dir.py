@@ -73,14 +73,19 @@ os.register_at_fork(after_in_child=forget_locks)
 
 
 def check_name(data_dir: Path) -> None:
-    """Raise DataDirError if the path is not UTF-8, which rocksdict needs."""
+    """Raise DataDirError if rocksdict, which encodes paths as UTF-8, would miss the directory."""
+    name = os.fsencode(data_dir)
     try:
-        str(data_dir).encode()
-    except UnicodeEncodeError:
+        decoded = name.decode()
+    except UnicodeDecodeError:
         raise DataDirError(
-            f"the path of data directory {os.fsencode(data_dir)!r} is not UTF-8: rename it, or"
-            " give --data-dir a symbolic link to it"
+            f"the path of data directory {name!r} is not UTF-8: rename it, or give --data-dir a"
+            " symbolic link to it"
         ) from None
+    if decoded != str(data_dir):
+        raise DataDirError(
+            f"the path of data directory {name!r} needs a locale with UTF-8: set PYTHONUTF8=1"
+        )
 
 
 def check_data_dir(data_dir: Path) -> None:

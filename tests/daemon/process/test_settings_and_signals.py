@@ -213,6 +213,10 @@ def test_data_at_a_path_that_is_not_utf_8_is_not_called_damaged() -> None:
         node.data_dir.rename(odd)
         assert is_refused()
         assert "not UTF-8" in run_ctl("offline", "info", "--data-dir", str(odd)).err
+        node.variables = {"LC_ALL": "C", "PYTHONUTF8": "0"}
+        node.start("--data-dir", str(cluster.folder / os.fsdecode("café".encode())))
+        assert node.wait() == 4
+        assert "set PYTHONUTF8=1" in logged(node, "raftd stops")[-1]["reason"]
         node.data_dir.symlink_to(odd)
         cluster.start()
         with node.client(DEADLINE) as client:
