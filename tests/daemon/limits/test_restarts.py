@@ -86,7 +86,8 @@ async def test_the_space_of_dropped_entries(nodes):
     reclaims = []
     nodes.patch.setattr(compaction.Compaction, "reclaim", lambda *_, **__: reclaims.append(True))
     member = await measured(await nodes.restart())
-    await nodes.apply(puts(30))
+    # A quarter more than the limit is dropped, even if the first run has left an empty log.
+    await nodes.apply(puts(40))
     member.ticked()
     assert reclaims
 

@@ -28,6 +28,11 @@ def wait_until_told(cluster, node_id, *words):
 
 def check_all_tell(cluster, absent, *words, asked=1):
     wait_until_told(cluster, asked, *words)
+    # The leader answers this one, and it may not have dialed the absent node again yet.
+    wait_for(
+        "the cause on the leader",
+        lambda: all(one in ctl(cluster, asked, "member", "status").out for one in words),
+    )
     for command in (["health"], ["status"], ["member", "status"], ["doctor"]):
         out = ctl(cluster, asked, *command).out
         assert [one for one in words if one not in out] == [], out

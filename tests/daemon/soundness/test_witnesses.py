@@ -648,7 +648,7 @@ RaftLoop.receive = receive
 LOW_ON_SPACE = """
 from raftd.duties.quota import Quota
 
-def update(self):
+def update(self, backlog):
     if os.path.exists({0!r}):
         self._raise_alarm("its disk is nearly full", "free space", dict())
     else:
