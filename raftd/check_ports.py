@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftd.config.daemon_config import DaemonConfig, shared_ports
-from raftd.config.values import ALL_INTERFACES, is_ip_address
+from raftd.config.values import ALL_INTERFACES, includes, is_ip_address
 from raftd.transport.listen import ip_of, without_needless_zone
 from raftwire.values import split_address
 
-_ANY_IPV4, _ANY_IPV6 = ALL_INTERFACES
+_ANY_IPV6: Final = ALL_INTERFACES[1]
 _SOCKET_TABLES: Final = ("/proc/self/net/tcp", "/proc/self/net/tcp6")
 _LISTENING: Final = "0A"
 """The state of a listening socket in those tables."""
@@ -97,22 +97,21 @@ def _is_freed(ip: str, port: int, own: Collection[str] | None) -> bool:
     if not all(map(is_ip_address, hosts)):
         return True  # A name may have had this address when the node started.
     own_ips = {each for host in hosts for each in _resolve(host)}  # In their usual spelling.
-    if any(_includes(each, ip) for each in own_ips):
+    if any(includes(each, ip) for each in own_ips):
         return True
-    if not any(_includes(ip, each) for each in own_ips):
+    if not any(includes(ip, each) for each in own_ips):
         return False
     # The node moves to all interfaces, so its own socket hides any other from bind().
     others = Counter(_listening_ips(port)) - Counter(each.partition("%")[0] for each in own_ips)
-    return not any(_includes(ip, each) for each in others)
-
-
-def _includes(ip: str, other: str) -> bool:
-    """Return whether listening on ``ip`` includes ``other``; ``::`` includes IPv4 too."""
-    return ip in (other, _ANY_IPV6) or (ip == _ANY_IPV4 and ":" not in other)
+    return not any(includes(ip, each) for each in others)
 
 
 def _listening_ips(port: int) -> Iterator[str]:
-    """Yield the address of each socket that listens at a port: on Linux, without zones."""
+    """Yield the address of each socket that listens at a port: on Linux, without zones.
+
+    psutil reads the same tables, but first the descriptors of every process on the host, which is
+    too slow for a check that a running node repeats.
+    """
     for table in _SOCKET_TABLES:
         try:
             rows = Path(table).read_text().splitlines()[1:]

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from raftd.config.options import BY_ENV, BY_KEY, OPTIONS, DaemonConfig as DaemonConfig
 from raftd.config.text_file import read_text
-from raftd.config.values import ALL_INTERFACES, count, http_address, scheme_of, seconds_text
+from raftd.config.values import count, http_address, includes, scheme_of, seconds_text
 from raftd.config.warnings import warnings_of
 from raftwire import paths
 from raftwire.limits import COUNT_MAX, SOCKET_PATH_BYTES_MAX
@@ -362,10 +362,7 @@ def shared_ports(addresses: Mapping[str, str], resolve: Callable[[str], list[str
 
 
 def _overlap(one: str, other: str) -> bool:
-    """Return whether either host includes the other; ``::`` includes IPv4 too."""
-    if one == other or "::" in (one, other):
-        return True
-    return (":" in one) == (":" in other) and not {one, other}.isdisjoint(ALL_INTERFACES)
+    return includes(one, other) or includes(other, one)
 
 
 def _check_numbers(values: dict[str, Any]) -> list[str]:

@@ -82,6 +82,12 @@ def is_ip_address(host: str) -> bool:
     return True
 
 
+def includes(host: str, other: str) -> bool:
+    """Return whether listening on ``host`` includes ``other``; ``::`` includes IPv4 too."""
+    any_ipv4, any_ipv6 = ALL_INTERFACES
+    return host in (other, any_ipv6) or (host == any_ipv4 and ":" not in other)
+
+
 def scheme_of(raw: Any) -> str:
     """Return a URL's scheme, ``http`` or ``https``; empty for any other value."""
     found = re.match(r"\s*(https?)://", text(raw), re.IGNORECASE)
