@@ -132,3 +132,8 @@ def split_address(address: str) -> tuple[str, int]:
     """Return the host without brackets and the port of an address from ``parse_address``."""
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
+
+
+def join_address(host: str, port: int | str) -> str:
+    """Return ``host:port``, with an IPv6 host in brackets; the reverse of ``split_address``."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -18,7 +18,7 @@ from raftctl.files import FOLDER, PRESENT_FILE
 from raftctl.options import NODE_ID, Parsed
 from raftctl.output import Styled, format_ms, printable
 from raftctl.session import Session
-from raftwire.values import parse_address
+from raftwire.values import join_address, parse_address
 
 
 def _name(text: str) -> str:
@@ -36,7 +36,7 @@ def _hosts(text: str) -> list[str]:
             host = re.sub(r":[0-9]+$", "", host).strip("[]")
         plain = host.removeprefix("*.").replace("{id}", "1")
         try:
-            parse_address(f"[{plain}]:1" if ":" in plain else f"{plain}:1")
+            parse_address(join_address(plain, 1))
         except ValueError:
             raise ValueError(f"{part!r} is neither a host name nor an IP address") from None
         found.append(host.lower().removesuffix("."))

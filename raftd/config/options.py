@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raftd.config import values
-from raftwire.values import split_address
+from raftwire.values import join_address, split_address
 
 TICKS_PER_HEARTBEAT: Final = 4
 """With four ticks per heartbeat, the randomized election timeout has 40 values instead of 10."""
@@ -595,7 +595,7 @@ class DaemonConfig:
         if host in values.ALL_INTERFACES:
             host, _ = split_address(self.advertise)
         scheme = "http" if self.client_ca is None else "https"
-        return f"{scheme}://{f'[{host}]' if ':' in host else host}:{port}"
+        return f"{scheme}://{join_address(host, port)}"
 
     def admits_plaintext(self, host: str) -> bool:
         """Return whether a client at this IP address may use the client port without TLS."""

@@ -6,6 +6,7 @@ from typing import Final
 from raft.eraftpb import ConfState, member_ids
 from raftwire.limits import MEMBERS_MAX
 from raftwire.proto.peer_pb2 import Announce
+from raftwire.values import join_address
 
 _ANNOUNCED_SECONDS: Final = 30.0
 """How long the announcement of a joining node is remembered."""
@@ -33,8 +34,7 @@ class AddressBook:
         ``host`` is the IP address that it connected from, a fallback for when its name does not
         resolve.
         """
-        host = f"[{host}]" if ":" in host else host
-        seen = host and f"{host}:{address.rpartition(':')[2]}"
+        seen = host and join_address(host, address.rpartition(":")[2])
         known = self.reported.get(node_id), self.observed.get(node_id)
         if not address or known == (address, seen):
             return False

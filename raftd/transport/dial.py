@@ -32,7 +32,7 @@ from raftwire.peer import (
     parse_frame,
     parse_hello_reply,
 )
-from raftwire.values import split_address
+from raftwire.values import join_address, split_address
 
 _BACKOFF_FIRST: Final = 0.05
 _HEAD_START: Final = 0.1
@@ -394,7 +394,7 @@ async def _connect_ip(
         if error.errno and not isinstance(error, socket.gaierror):
             error.strerror = os.strerror(error.errno)  # asyncio says only "Connect call failed".
         raise
-    dialer.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    dialer.address = join_address(host, port)
     return dialer
 
 

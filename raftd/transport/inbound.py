@@ -43,6 +43,7 @@ from raftwire.peer import (
     parse_hello,
 )
 from raftwire.proto.peer_pb2 import Damaged
+from raftwire.values import join_address
 
 _SWEEP_INTERVAL: Final = 1.0
 _STALLED_SWEEPS: Final = round(limits.FRAME_TIMEOUT_MS / 1000 / _SWEEP_INTERVAL)
@@ -443,7 +444,7 @@ class Inbound:
         if isinstance(peer, tuple):
             host, port = peer[:2]
             connection.source = host.removeprefix("::ffff:")
-            connection.peer = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+            connection.peer = join_address(host, port)
         self.admit(connection)
 
         def ended(task: asyncio.Task[None]) -> None:

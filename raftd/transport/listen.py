@@ -13,7 +13,7 @@ from typing import Any, Final
 from raftd import open_files
 from raftd.config.values import is_ip_address
 from raftwire._transport._link import addresses_of
-from raftwire.values import split_address
+from raftwire.values import join_address, split_address
 
 _BACKLOG: Final = 1024
 _ACCEPT_RETRY: Final = 1.0
@@ -45,8 +45,7 @@ def ip_of(address: tuple[Any, ...]) -> str:
 def bound_addresses() -> set[str]:
     """Return the IP addresses and ports that `listen` has bound in this process, and still has."""
     names = (each.getsockname() for each in _LISTENERS if each.fileno() >= 0)
-    bound = ((ip_of(name), name[1]) for name in names)
-    return {f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip, port in bound}
+    return {join_address(ip_of(name), name[1]) for name in names}
 
 
 async def listen(
