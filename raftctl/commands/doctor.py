@@ -39,6 +39,7 @@ from raftctl.session import Session, why_stopped
 from raftwire import admin, paths
 from raftwire.credentials import credentials_of
 from raftwire.errors import Code, lines_of
+from raftwire.values import split_address
 
 if TYPE_CHECKING:
     from raftctl.output import Output
@@ -189,8 +190,8 @@ def _inspect_host(
         facts.start = facts.start or shlex.join(["raftd", *file, *flags])
         facts.settings, settings = _settings(file + flags if config_file else flags, environ)
     facts.node = int(settings.get("node", {}).get("id") or node)
-    facts.has_read_settings = bool(settings)
-    facts.join = settings.get("cluster", {}).get("join", ())
+    if settings:
+        facts.join = settings.get("cluster", {}).get("join", ())
     used = settings.get("node", {}).get("data_dir") or environ.get("RAFTD_DATA_DIR")
     if node in services and not (used or known or config_file):
         used = f"{services[node]}/data"  # Its settings are gone, or hidden from this user.
@@ -341,12 +342,12 @@ def _probe_members(settings: Mapping[str, Any]) -> Iterator[Finding]:
     """Try to connect to the other members that the settings name."""
     own = str(settings.get("node", {}).get("id", ""))
     cluster = settings.get("cluster", {})
-    members = {f"node {k}": v for k, v in cluster.get("peers", {}).items() if k != own}
-    members |= {address: address for address in cluster.get("join", [])}
-    for name, address in members.items():
-        host, _, port = address.rpartition(":")
+    names = {v: f"node {k}" for k, v in cluster.get("peers", {}).items() if k != own}
+    for address in cluster.get("join", []):
+        names.setdefault(address, address)
+    for address, name in names.items():
         try:
-            with socket.create_connection((host.strip("[]"), int(port)), CONNECT_SECONDS):
+            with socket.create_connection(split_address(address), CONNECT_SECONDS):
                 yield Finding("others", OK, f"{name} listens at {address}")
         except OSError as error:
             why = error.strerror or str(error)

@@ -480,8 +480,7 @@ class DownNode:
     start: str = ""  # The command that starts it; empty: not known.
     settings: Sequence[str] = ()  # The errors in its settings.
     data: Mapping[str, Any] | None = None  # As `raftctl offline info` shows it.
-    has_read_settings: bool = False
-    join: Sequence[str] = ()  # The members that it asks at a start without data.
+    join: Sequence[str] | None = None  # Whom it asks at a start without data; None: not known.
     data_dir: str = ""  # Where its data should be; empty: not known.
     # Why the data could not be read.
     data_code: str = ""
@@ -538,7 +537,7 @@ def _may_be_joining(facts: DownNode) -> bool:
 def _joining(facts: DownNode, start: str) -> Finding:
     text = (
         f"there is no data in {facts.data_dir}: a node that joins has neither data nor an admin "
-        f"socket until a member answers at {', '.join(facts.join)}"
+        f"socket until a member answers at {', '.join(facts.join or ())}"
     )
     advice = in_lines(
         f"if raftd runs: {_JOIN_LOG}",
@@ -589,7 +588,7 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
             "if the node has run before: mount its disk, or name the right --data-dir",
             SORT_OUT,
             f"only if it has never run: {start}",
-            "" if stopped or facts.has_read_settings else f"if raftd runs with --join: {_JOIN_LOG}",
+            f"if raftd runs with --join: {_JOIN_LOG}" if facts.join is None and not stopped else "",
         )
         yield Finding("data", FAIL, f"there is no data in {facts.data_dir}", advice)
     elif facts.data_code == "CORRUPT":

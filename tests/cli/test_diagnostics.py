@@ -256,6 +256,21 @@ def test_doctor_of_a_node_that_no_member_has_answered_yet() -> None:
             (node.data_dir / "lost+found").mkdir(exist_ok=True)
 
 
+def test_doctor_probes_an_address_once(tmp_path: Path) -> None:
+    own, peer, other = (f"127.0.0.1:{free_port()}" for _ in range(3))
+    file = tmp_path / "raftd.toml"
+    file.write_text(
+        f"node = {{id = 1, data_dir = '{tmp_path / 'data'}'}}\n"
+        f"admin.socket = '{tmp_path / '1.sock'}'\nlisten.peer = '{own}'\n"
+        f"cluster = {{peers = {{2 = '{peer}'}}, join = ['{peer}', '{other}']}}\n"
+    )
+    ran = run_ctl("-s", str(tmp_path / "1.sock"), "--json", "doctor", "--config", str(file))
+    assert [each["text"] for each in ran.data["findings"] if each["check"] == "others"] == [
+        f"node 2 does not answer at {peer}: connection refused",
+        f"{other} does not answer at {other}: connection refused",
+    ]
+
+
 # --- debug bundle -------------------------------------------------------------------------------
 
 
