@@ -73,7 +73,10 @@ os.register_at_fork(after_in_child=forget_locks)
 
 
 def check_name(data_dir: Path) -> None:
-    """Raise DataDirError if rocksdict, which encodes paths as UTF-8, would miss the directory."""
+    """Raise DataDirError if rocksdict, which encodes paths as UTF-8, would miss the directory.
+
+    `check_data_dir` includes this. Call it alone for a directory that is missing or only read.
+    """
     name = os.fsencode(data_dir)
     try:
         decoded = name.decode()

@@ -8,7 +8,14 @@ from typing import Any
 
 import pytest
 
-from raftwire.values import parse_address, parse_duration, parse_id, parse_size
+from raftwire.values import (
+    join_address,
+    parse_address,
+    parse_duration,
+    parse_id,
+    parse_size,
+    split_address,
+)
 
 GOOD: list[tuple[Callable[[str], Any], dict[str, Any]]] = [
     (parse_duration, {"500us": 0.0005, "100ms": 0.1, "5s": 5, "5": 5, "2m": 120, "1.5 h": 5400}),
@@ -67,3 +74,8 @@ def test_valid_input_is_accepted(parse: Callable[[str], Any], text: str, value: 
 def test_invalid_input_is_refused(parse: Callable[[str], Any], text: str) -> None:
     with pytest.raises(ValueError, match=re.escape(repr(text))):
         parse(text)
+
+
+@pytest.mark.parametrize("address", ["10.0.0.1:1", "node-1:7001", "[::1]:80", "[fe80::1%eth0]:80"])
+def test_joining_undoes_splitting(address: str) -> None:
+    assert join_address(*split_address(address)) == address
