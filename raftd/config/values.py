@@ -5,6 +5,7 @@ of them and returns the parsed value, or raises a ValueError that says what is e
 """
 
 import ipaddress
+import os
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -242,6 +243,10 @@ def path(raw: Any) -> Path:
         raise ValueError("the path is empty")
     if "\0" in value:
         raise ValueError("the path has a zero byte")
+    try:
+        os.fsencode(value)
+    except UnicodeEncodeError:
+        raise ValueError(f"{value!a} needs a locale with UTF-8: set PYTHONUTF8=1") from None
     try:
         return Path(value).expanduser()
     except RuntimeError:

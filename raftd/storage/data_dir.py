@@ -5,6 +5,7 @@ import errno
 import fcntl
 import os
 import stat
+import sys
 import weakref
 from collections.abc import Iterator
 from pathlib import Path
@@ -77,18 +78,18 @@ def check_name(data_dir: Path) -> None:
 
     `check_data_dir` includes this. Call it alone for a directory that is missing or only read.
     """
-    name = os.fsencode(data_dir)
-    try:
-        decoded = name.decode()
-    except UnicodeDecodeError:
+    name = str(data_dir)
+    if not name.isascii() and sys.getfilesystemencoding() != "utf-8":
         raise DataDirError(
-            f"the path of data directory {name!r} is not UTF-8: rename it, or give --data-dir a"
+            f"the path of data directory {name!a} needs a locale with UTF-8: set PYTHONUTF8=1"
+        )
+    try:
+        name.encode()
+    except UnicodeEncodeError:
+        raise DataDirError(
+            f"the path of data directory {name!a} is not UTF-8: rename it, or give --data-dir a"
             " symbolic link to it"
         ) from None
-    if decoded != str(data_dir):
-        raise DataDirError(
-            f"the path of data directory {name!r} needs a locale with UTF-8: set PYTHONUTF8=1"
-        )
 
 
 def check_data_dir(data_dir: Path) -> None:

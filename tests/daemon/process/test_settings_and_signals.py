@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,9 +13,11 @@ from typing import Any
 
 import pytest
 
+from raftd.storage.data_dir import check_name
+from raftd.storage.kvstore import DataDirError
 from raftwire import AdminError, Code
 from tests.harness.ctl import run_ctl
-from tests.harness.processes import DEADLINE, Cluster, Node, wait_for
+from tests.harness.processes import DEADLINE, Cluster, Node, environment, wait_for
 
 
 @pytest.fixture(scope="module")
@@ -221,3 +224,26 @@ def test_data_at_a_path_that_is_not_utf_8_is_not_called_damaged() -> None:
         cluster.start()
         with node.client(DEADLINE) as client:
             assert client.kv.get("k").value == b"v"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems always use UTF-8")
+@pytest.mark.parametrize("key", ["node.data_dir", "admin.socket", "tls.cert"])
+def test_a_path_that_the_locale_cannot_encode_is_refused(key, tmp_path):
+    file = tmp_path / "raftd.toml"
+    file.write_text(f"{key} = '{tmp_path}/café'", encoding="utf-8")
+    command = [sys.executable, "-m", "raftd", "--config", str(file), "--id", "1", "--check-config"]
+    ran = subprocess.run(
+        [*command, "--peers", "1=127.0.0.1:1"],
+        env=environment() | {"LC_ALL": "C", "PYTHONUTF8": "0"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert ran.returncode == 2
+    assert "set PYTHONUTF8=1" in ran.stderr
+
+
+def test_the_locale_is_blamed_before_the_name_of_a_data_directory(monkeypatch):
+    monkeypatch.setattr(sys, "getfilesystemencoding", lambda: "iso8859-1")
+    with pytest.raises(DataDirError, match="set PYTHONUTF8=1"):
+        check_name(Path("café"))
