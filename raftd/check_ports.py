@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from raftd.config.daemon_config import DaemonConfig, shared_ports
 from raftd.config.values import ALL_INTERFACES, includes, is_ip_address
-from raftd.transport.listen import ip_of, without_needless_zone
-from raftwire.values import split_address
+from raftd.transport.listen import ip_of
+from raftwire.values import split_address, without_needless_zone
 
 _ANY_IPV6: Final = ALL_INTERFACES[1]
 _SOCKET_TABLES: Final = ("/proc/self/net/tcp", "/proc/self/net/tcp6")

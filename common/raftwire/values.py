@@ -137,3 +137,16 @@ def split_address(address: str) -> tuple[str, int]:
 def join_address(host: str, port: int | str) -> str:
     """Return ``host:port``, with an IPv6 host in brackets; the reverse of ``split_address``."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def without_needless_zone(host: str) -> str:
+    """Drop the zone of an address that is not link-local: sockets ignore it, and glibc may fail."""
+    ip, _, zone = host.partition("%")
+    if not zone:
+        return host
+    import ipaddress
+
+    try:
+        return host if ipaddress.IPv6Address(ip).is_link_local else ip
+    except ValueError:
+        return host

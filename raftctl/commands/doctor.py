@@ -9,7 +9,6 @@ import re
 import shlex
 import shutil
 import socket
-import stat
 import subprocess
 import tempfile
 import time
@@ -39,7 +38,7 @@ from raftctl.session import Session, why_stopped
 from raftwire import admin, paths
 from raftwire.credentials import credentials_of
 from raftwire.errors import Code, lines_of
-from raftwire.values import split_address
+from raftwire.values import split_address, without_needless_zone
 
 if TYPE_CHECKING:
     from raftctl.output import Output
@@ -300,9 +299,6 @@ def _settings(
 def _inspect_data(folder: Path, facts: DownNode) -> None:
     try:
         names = os.listdir(folder)
-        # A new volume counts as empty, unless it is shared by all users, which a start refuses.
-        if names == ["lost+found"] and not folder.stat().st_mode & stat.S_ISVTX:
-            names = []
     except (FileNotFoundError, NotADirectoryError):
         names = []
     except OSError as error:
@@ -312,10 +308,14 @@ def _inspect_data(folder: Path, facts: DownNode) -> None:
     if not names:
         facts.data_code = "MISSING"
         return
+    # A new volume has no data either, but it has lost+found.
+    arguments = {"data_dir": os.path.abspath(folder), "read_only": False, "may_lack_data": True}
     try:
-        facts.data = run_tool("info", {"data_dir": os.path.abspath(folder), "read_only": False})
+        facts.data = run_tool("info", arguments) or None
     except CtlError as error:
         facts.data_code, facts.data_text = error.code, error.message
+    else:
+        facts.data_code = "" if facts.data else "MISSING"
 
 
 def _disk(folder: Path) -> Iterator[Finding]:
@@ -346,8 +346,9 @@ def _probe_members(settings: Mapping[str, Any]) -> Iterator[Finding]:
     for address in cluster.get("join", []):
         names.setdefault(address, address)
     for address, name in names.items():
+        host, port = split_address(address)
         try:
-            with socket.create_connection(split_address(address), CONNECT_SECONDS):
+            with socket.create_connection((without_needless_zone(host), port), CONNECT_SECONDS):
                 yield Finding("others", OK, f"{name} listens at {address}")
         except OSError as error:
             why = error.strerror or str(error)

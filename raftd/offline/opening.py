@@ -29,6 +29,10 @@ class WrongNode(Exception):
     """The data directory does not belong to the node that ``--id`` names."""
 
 
+class NoData(NotInitialized):
+    """The directory is usable, but has neither an identity nor a database."""
+
+
 @contextmanager
 def locked(arguments: Arguments) -> Iterator[Path]:
     """Lock the data directory, unless ``read_only`` is set to read a running node's data."""
@@ -43,7 +47,7 @@ def locked(arguments: Arguments) -> Iterator[Path]:
     check_data_dir(path)
     if not exists(path / "identity.json") and not exists(path / DB_DIR):
         # Checked before locking, which would leave a lock file in an unrelated directory.
-        raise NotInitialized(f"{path} holds no data of a node")
+        raise NoData(f"{path} holds no data of a node")
     lock = DirectoryLock(path)
     try:
         yield path

@@ -9,7 +9,7 @@ from typing import Any
 from raftd.offline import recover
 from raftd.offline.backup import describe_configuration
 from raftd.offline.history import history_of
-from raftd.offline.opening import opened, snapshot_files
+from raftd.offline.opening import NoData, opened, snapshot_files
 from raftd.offline.protocol import Arguments, Progress, Result, emit
 from raftd.snapshot.files import SnapshotFile, load
 from raftd.snapshot.format import SnapshotError
@@ -22,7 +22,16 @@ from raftd.storage.timeline import TimelineState, load_timeline
 
 
 def info(arguments: Arguments) -> Result:
-    """Return identity, configuration and positions."""
+    """Return identity, configuration and positions; with ``may_lack_data``, {} if it has none."""
+    try:
+        return _info(arguments)
+    except NoData:
+        if arguments.get("may_lack_data"):
+            return {}
+        raise
+
+
+def _info(arguments: Arguments) -> Result:
     with opened(arguments) as store:
         identity, hard_state, applied = store.identity, store.hard_state, store.applied
         last = store.last_index()

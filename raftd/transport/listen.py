@@ -3,7 +3,6 @@
 import _socket
 import asyncio
 import errno
-import ipaddress
 import itertools
 import socket
 import weakref
@@ -13,7 +12,7 @@ from typing import Any, Final
 from raftd import open_files
 from raftd.config.values import is_ip_address
 from raftwire._transport._link import addresses_of
-from raftwire.values import join_address, split_address
+from raftwire.values import join_address, split_address, without_needless_zone
 
 _BACKLOG: Final = 1024
 _ACCEPT_RETRY: Final = 1.0
@@ -27,13 +26,6 @@ Accepted = Callable[[socket.socket, Any], float | None]
 """Takes a new socket and its peer's address; may return seconds to wait before the next one."""
 
 _LISTENERS: Final[weakref.WeakSet[socket.socket]] = weakref.WeakSet()
-
-
-def without_needless_zone(host: str) -> str:
-    """Drop the zone of an address that is not link-local: bind ignores it, and glibc may fail."""
-    if is_ip_address(host) and not ipaddress.ip_address(host).is_link_local:
-        return host.partition("%")[0]
-    return host
 
 
 def ip_of(address: tuple[Any, ...]) -> str:

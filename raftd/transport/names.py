@@ -12,6 +12,7 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from raftwire._transport._socket import Resolved, is_temporary, look_up
+from raftwire.values import without_needless_zone
 
 _KEPT_SECONDS: Final = 30.0
 """How long an answer stands in for later ones."""
@@ -24,7 +25,7 @@ async def resolve(host: str, seconds: float) -> list[str]:
     """Return the addresses to dial for a host, in the resolver's order; OSError if it has none."""
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(host)
-        return [host]
+        return [without_needless_zone(host)]
     loop = asyncio.get_running_loop()
     name = _names.setdefault((id(loop), host), _Name(loop))
     is_asyncio = isinstance(loop, asyncio.SelectorEventLoop)

@@ -27,6 +27,7 @@ from raftwire.credentials import credentials_of, trusted_owner
 from raftwire.endpoints import InProcess, Url, is_url
 from raftwire.errors import AdminError, Code
 from raftwire.limits import SOCKET_PATH_BYTES_MAX
+from raftwire.values import without_needless_zone
 
 RECEIVE_BYTES: Final = 64 * 1024
 """Each ``recv`` allocates this much. From 128 KiB on, malloc needs three system calls for that."""
@@ -65,8 +66,8 @@ _running: Final[dict[object, tuple[object, float]]] = {}
 def numeric_addresses(url: Url) -> list[Address]:
     """Return the address of a host that is given as a number; none for a name."""
     if ":" in url.host or url.host.replace(".", "").isdigit():
-        flags = socket.AI_NUMERICHOST
-        found = socket.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM, flags=flags)
+        host, flags = without_needless_zone(url.host), socket.AI_NUMERICHOST
+        found = socket.getaddrinfo(host, url.port, type=socket.SOCK_STREAM, flags=flags)
         return [(family, address) for family, _, _, _, address in found]
     return []
 

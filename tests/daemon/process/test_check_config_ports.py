@@ -16,6 +16,8 @@ from raftd.check_ports import check_ports
 from raftd.config.daemon_config import load
 from raftd.next_start import NextStart
 from raftd.transport.listen import bound_addresses, listen
+from raftwire import Client
+from tests.harness.ctl import on
 from tests.harness.processes import DEADLINE, Cluster, environment, running_cluster
 
 
@@ -193,3 +195,21 @@ def test_the_zone_of_an_address_that_is_not_link_local_is_ignored(zone):
         assert not list(check_ports(config, [config.metrics_listen]))
 
     asyncio.run(main())
+
+
+def test_members_and_clients_reach_an_address_with_a_needless_zone():
+    listening("::1", 0).close()
+    host = f"[::1%{socket.if_indextoname(1)}]"
+    with Cluster(2) as cluster:
+        addresses = {node_id: f"{host}:{free_port()}" for node_id in cluster.nodes}
+        peers = ",".join(f"{node_id}={address}" for node_id, address in addresses.items())
+        file, clients = cluster.folder / "raftd.toml", f"{host}:{free_port()}"
+        file.write_text(f"cluster.peers = '{peers}'\nruntime.loop = 'asyncio'\n")
+        for node in cluster.nodes.values():
+            node.address, node.arguments = addresses[node.id], ["--config", str(file)]
+        cluster[1].arguments += ["--client-listen", clients, "--insecure-clients"]
+        cluster.start()
+        with Client(f"http://{clients}", timeout=DEADLINE, discover=False) as client:
+            assert client.status().id == 1
+        assert cluster[2].terminate() == 0
+        assert "node 1 listens at" in on(cluster[2], "doctor", "--config", str(file)).out
