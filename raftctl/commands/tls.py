@@ -39,7 +39,8 @@ def _hosts(text: str) -> list[str]:
             parse_address(join_address(plain, 1))
         except ValueError:
             raise ValueError(f"{part!r} is neither a host name nor an IP address") from None
-        found.append(host.lower().removesuffix("."))
+        # A certificate has no zones.
+        found.append(host.partition("%")[0].lower().removesuffix("."))
     return found
 
 

@@ -60,3 +60,14 @@ def test_a_dry_run_says_that_it_has_not_contacted_the_new_node(remote):
     address = f"127.0.0.1:{free_port()}"
     ran = run_ctl("-s", str(remote[1].socket), "member", "add", "2", address, "--dry-run")
     assert "node 2 was not contacted" in ran.out
+
+
+def test_a_certificate_names_an_address_without_its_zone():
+    with TlsCluster(1) as cluster:
+        renew = ("tls", "issue", "1", "--renew", "--dir", str(cluster.tls), "--host")
+        raftctl(*renew, "::1")
+        assert "no longer reach" not in run_ctl(*renew, "::1%1").err
+        address = f"[::1%1]:{free_port()}"
+        cluster[1].arguments += ["--client-listen", address]
+        cluster.start()
+        assert ask(cluster, "app", "status", url=f"https://{address}").code == 0

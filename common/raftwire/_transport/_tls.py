@@ -184,10 +184,10 @@ class Session:
     def __init__(self, certificates: Certificates, endpoint: str, host: str) -> None:
         self._certificates = certificates
         self._endpoint = endpoint
-        self._host = host
+        self._host = host.partition("%")[0]  # A certificate has no zones.
         self._context = certificates.context()
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = self._context.wrap_bio(self._in, self._out, server_hostname=host)
+        self._tls = self._context.wrap_bio(self._in, self._out, server_hostname=self._host)
         self._held = b""
         self.established = False
         #: Why the session has ended, once it has.
