@@ -170,13 +170,6 @@ def _owner_check_applies(directory: Path) -> bool:
     return bool(os.geteuid()) or not directory.stat().st_uid
 
 
-def _start_would_fix_mode(directory: Path) -> bool:
-    """Return whether a start would tighten the directory's mode, which a check must not do."""
-    found = directory.stat()
-    shared = found.st_mode & stat.S_ISVTX and any(directory.iterdir())
-    return found.st_uid == os.geteuid() and bool(found.st_mode & 0o022) and not shared
-
-
 def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
     directory = Path(os.path.abspath(config.data_dir))
     parent = _nearest_existing(directory)
@@ -187,12 +180,8 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
     else:
         try:
             check_name(directory)
-            if (
-                parent == directory
-                and _owner_check_applies(directory)
-                and not _start_would_fix_mode(directory)
-            ):
-                check_data_dir(directory)
+            if parent == directory and _owner_check_applies(directory):
+                check_data_dir(directory, correct_mode=False)
             if is_initialized(directory):
                 _require_own_data(config, directory, running)
                 yield from _check_migration(config, directory, running)

@@ -1,5 +1,6 @@
 """Opens the data directory of a node for reading."""
 
+import os
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -44,9 +45,9 @@ def locked(arguments: Arguments) -> Iterator[Path]:
     if arguments.get("read_only"):
         yield path
         return
-    check_data_dir(path)
+    # An unrelated directory must keep its mode, and get no lock file.
+    check_data_dir(path, correct_mode=os.path.exists(path / DB_DIR))
     if not exists(path / "identity.json") and not exists(path / DB_DIR):
-        # Checked before locking, which would leave a lock file in an unrelated directory.
         raise NoData(f"{path} holds no data of a node")
     lock = DirectoryLock(path)
     try:

@@ -92,11 +92,11 @@ def check_name(data_dir: Path) -> None:
         ) from None
 
 
-def check_data_dir(data_dir: Path) -> None:
+def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
     """Raise DataDirError unless the directory is usable and safe from other users.
 
-    A mode that is too permissive is corrected, because Kubernetes widens it whenever it mounts a
-    volume with fsGroup.
+    A mode that is too permissive is no error, because Kubernetes widens it whenever it mounts a
+    volume with fsGroup. It is corrected unless ``correct_mode`` is false.
     """
     check_name(data_dir)
     try:
@@ -118,7 +118,7 @@ def check_data_dir(data_dir: Path) -> None:
             f"{data_dir} is shared by all users; give --data-dir one of this node's own"
         )
     own = found.st_uid == os.geteuid()
-    if own and found.st_mode & 0o022:
+    if own and found.st_mode & 0o022 and correct_mode:
         data_dir.chmod(0o700)
     # The root of a mounted volume belongs to root, who can change everything anyway.
     elif not own and (found.st_uid != 0 or found.st_mode & 0o002):

@@ -383,10 +383,11 @@ def test_settings_that_cannot_be_read_in_time_are_a_finding(tmp_path, monkeypatc
     assert not settings
 
 
-@pytest.mark.parametrize(("mode", "code"), [(0o700, "MISSING"), (0o1777, "PRECONDITION")])
+@pytest.mark.parametrize(("mode", "code"), [(0o2775, "MISSING"), (0o1777, "PRECONDITION")])
 def test_a_new_volume_is_empty_unless_a_start_refuses_it(tmp_path, mode, code):
     (tmp_path / "lost+found").mkdir()
     (tmp_path / ".keep").touch()
     tmp_path.chmod(mode)
     doctor._inspect_data(tmp_path, facts := DownNode())
     assert facts.data_code == code
+    assert tmp_path.stat().st_mode & 0o7777 == mode
