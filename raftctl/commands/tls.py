@@ -122,7 +122,9 @@ def issue(
         ca.require_absent(stem)
     made = []
     for id_, stem in stems.items():
-        names = [host.replace("{id}", str(id_)) for listed in hosts for host in listed]
+        names = [
+            ca.as_stored(host.replace("{id}", str(id_))) for listed in hosts for host in listed
+        ]
         former = ca.predecessor(folder, stem, node_id=id_) if renew else None
         if former is not None and not names:
             names = former.hosts

@@ -378,6 +378,11 @@ def _issuer_id(signer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(found.value)
 
 
+def as_stored(host: str) -> str:
+    """Return a host as a certificate shows it: an IP address in its usual spelling."""
+    return str(_host(host).value)
+
+
 def _host(text: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(text))

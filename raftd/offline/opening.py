@@ -45,9 +45,10 @@ def locked(arguments: Arguments) -> Iterator[Path]:
     if arguments.get("read_only"):
         yield path
         return
-    # An unrelated directory must keep its mode, and get no lock file.
-    check_data_dir(path, correct_mode=os.path.exists(path / DB_DIR))
-    if not exists(path / "identity.json") and not exists(path / DB_DIR):
+    # A directory without a trace of a node must keep its mode, and get no lock file.
+    traces = path / "identity.json", path / DB_DIR
+    check_data_dir(path, correct_mode=any(map(os.path.exists, traces)))
+    if not any(map(exists, traces)):
         raise NoData(f"{path} holds no data of a node")
     lock = DirectoryLock(path)
     try:

@@ -66,7 +66,7 @@ def test_a_certificate_names_an_address_without_its_zone():
     with TlsCluster(1) as cluster:
         renew = ("tls", "issue", "1", "--renew", "--dir", str(cluster.tls), "--host")
         raftctl(*renew, "::1")
-        assert "no longer reach" not in run_ctl(*renew, "::1%1").err
+        assert "no longer reach" not in run_ctl(*renew, "0::1%1").err
         address = f"[::1%1]:{free_port()}"
         cluster[1].arguments += ["--client-listen", address]
         cluster.start()

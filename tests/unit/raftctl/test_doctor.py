@@ -391,3 +391,10 @@ def test_a_new_volume_is_empty_unless_a_start_refuses_it(tmp_path, mode, code):
     doctor._inspect_data(tmp_path, facts := DownNode())
     assert facts.data_code == code
     assert tmp_path.stat().st_mode & 0o7777 == mode
+
+
+def test_a_directory_that_has_lost_its_database_is_still_kept_private(tmp_path):
+    (tmp_path / "identity.json").write_text("{}")
+    tmp_path.chmod(0o777)
+    doctor._inspect_data(tmp_path, facts := DownNode())
+    assert (facts.data_code, tmp_path.stat().st_mode & 0o777) == ("CORRUPT", 0o700)
