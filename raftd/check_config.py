@@ -12,7 +12,7 @@ from raftd.check_ports import check_ports
 from raftd.config.certificates import SecurityError
 from raftd.config.daemon_config import DaemonConfig
 from raftd.config.tls_files import load
-from raftd.legacy.directory import is_earlier, readable
+from raftd.legacy.directory import is_being_moved, is_earlier, readable
 from raftd.service.access import group_id
 from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
 from raftd.state_machine.registry import UnknownStateMachine, create
@@ -183,8 +183,9 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
             if parent == directory and _owner_check_applies(directory):
                 check_data_dir(directory, correct_mode=False)
             if is_initialized(directory):
-                _require_own_data(config, directory, running)
-                yield from _check_migration(config, directory, running)
+                may_open = not running and not is_being_moved(directory)
+                _require_own_data(config, directory, may_open)
+                yield from _check_migration(config, directory, may_open)
             else:
                 yield from _check_new_data(config, directory)
         except (StoreError, IdentityError, UnknownStateMachine) as error:
@@ -204,8 +205,10 @@ def _check_new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
     create(config.state_machine)
 
 
-def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> None:
+def _require_own_data(config: DaemonConfig, directory: Path, may_open: bool) -> None:
     """Raise the error that a start would if the data is not this node's. Skips the log."""
+    if may_open:
+        RocksStore.require_database(directory)
     refuse_damaged(directory)
     file = directory / f"{SIDE_IDENTITY}.json"
     try:
@@ -216,7 +219,7 @@ def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> N
     chosen = config.origins["state_machine"] != "default"
     machine = config.state_machine if chosen else identity.state_machine
     create(machine)
-    if running:
+    if not may_open:
         expect(identity, state_machine=machine)
     elif config.cluster_token or machine != identity.state_machine:
         with closing(RocksStore.open_read_only(directory)) as store:
@@ -228,8 +231,8 @@ def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> N
                     raise
 
 
-def _check_migration(config: DaemonConfig, directory: Path, running: bool) -> Iterator[str]:
-    if config.max_cluster_version != 1 or running:
+def _check_migration(config: DaemonConfig, directory: Path, may_open: bool) -> Iterator[str]:
+    if config.max_cluster_version != 1 or not may_open:
         return
     with closing(RocksStore.open_read_only(directory)) as store:
         if is_earlier(store):

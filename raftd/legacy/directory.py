@@ -57,7 +57,7 @@ def prepare(directory: Path) -> None:
     """
     identity = _read(directory / _IDENTITY_FILE)
     refuse_later_format(identity, str(directory / _IDENTITY_FILE))
-    if (directory / MIGRATION_DIR).exists() and _is_committed(directory):
+    if is_being_moved(directory):
         check_data_dir(directory)
         lock = DirectoryLock(directory)
         try:
@@ -69,6 +69,11 @@ def prepare(directory: Path) -> None:
             ) from error
         finally:
             lock.release()
+
+
+def is_being_moved(directory: Path) -> bool:
+    """Return whether the files of a committed migration have yet to be moved into place."""
+    return (directory / MIGRATION_DIR).exists() and _is_committed(directory)
 
 
 async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:

@@ -244,7 +244,7 @@ class RocksStore:
         """
         path = Path(data_dir)
         with _locked(path) as lock:
-            cls._require_database(path)
+            cls.require_database(path)
             refuse_damaged(path)
             sync_parents(path)
             return cls(path, lock, torn=_torn_tail(path))
@@ -261,7 +261,7 @@ class RocksStore:
         """
         path = Path(data_dir)
         with io_errors(path):
-            cls._require_database(path)
+            cls.require_database(path)
             torn = _torn_tail(path) if stopped else None
             store = cls(path, None, torn=torn, hold_tables=hold_tables)
             # The recovery mode that skips a torn tail also stops silently at earlier damage.
@@ -271,7 +271,8 @@ class RocksStore:
             return store
 
     @staticmethod
-    def _require_database(path: Path) -> None:
+    def require_database(path: Path) -> None:
+        """Raise the error of `open` if the directory has no database. Opens nothing."""
         if exists(path / f"{INITIALIZING}.json"):
             raise DataDirError(
                 f"the creation of the store in {path} did not finish; it holds no acknowledged"

@@ -10,11 +10,13 @@ import sys
 from contextlib import closing
 
 import pytest
+from click.testing import CliRunner
 
 import raftd
 from raftctl.ports import free_port
 from raftd import failpoints
 from raftd.bootstrap import cluster_id_of
+from raftd.cli import main
 from raftd.legacy import directory
 from raftd.storage.identity import LaterFormat
 from raftd.storage.kvstore import ColumnFamily, CorruptionError
@@ -88,8 +90,15 @@ def test_a_migration_survives_a_kill_at_each_step(lone):
     with Cluster(1, *KV) as cluster:
         node = cluster[1]
         shutil.copytree(lone[0], node.data_dir)
+        # To compare a token, the check opens the database.
+        check = ["--check-config", "--id=1", "--cluster-token=blue", *node.arguments]
+        check += [f"--data-dir={node.data_dir}", f"--admin-socket={node.socket}"]
         for place, _ in STEPS:
             die_at(node, place)
+            # The harness reaps late, and the check would take the zombie for a running node.
+            (node.data_dir / "LOCK").write_text("")
+            ran = CliRunner().invoke(main, check)
+            assert ran.exit_code == 0, ran.output
         cluster.start()
         assert_serves(node, lone[1])
         assert not (node.data_dir / directory.MIGRATION_DIR).exists()

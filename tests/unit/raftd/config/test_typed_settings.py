@@ -1,6 +1,7 @@
 """Settings as people type and save them, and --check-config against a real start."""
 
 import errno
+import shutil
 import socket
 import subprocess
 import sys
@@ -170,6 +171,17 @@ def test_check_config_refuses_what_a_start_would(stopped, words, start):
         if start:
             command = [sys.executable, "-m", "raftd", *arguments]
             assert subprocess.run(command, env=environment(), timeout=60, check=False).returncode
+
+
+@pytest.mark.parametrize("lost", ["db", "db/CURRENT"])
+def test_check_config_sees_that_the_database_is_gone(stopped, tmp_path, lost):
+    *arguments, data_dir = stopped[1]
+    arguments.append("--cluster-token=")  # To compare a token, the check opens the database.
+    copy = shutil.copytree(data_dir.removeprefix("--data-dir="), tmp_path / "copy")
+    assert check(*arguments, f"--data-dir={copy}").exit_code == 0
+    (copy / lost).rename(tmp_path / "aside")
+    ran = check(*arguments, f"--data-dir={copy}")
+    assert (ran.exit_code, "is gone" in ran.stderr) == (2, True), ran.stderr
 
 
 @pytest.mark.parametrize(
