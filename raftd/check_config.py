@@ -12,7 +12,7 @@ from raftd.check_ports import check_ports
 from raftd.config.certificates import SecurityError
 from raftd.config.daemon_config import DaemonConfig
 from raftd.config.tls_files import load
-from raftd.legacy.directory import is_being_moved, is_earlier, readable
+from raftd.legacy.directory import holder_of_database, is_earlier, readable
 from raftd.service.access import group_id
 from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
 from raftd.state_machine.registry import UnknownStateMachine, create
@@ -23,6 +23,7 @@ from raftd.storage.data_dir import (
     cannot_open,
     check_data_dir,
     check_name,
+    exists,
     is_initialized,
 )
 from raftd.storage.identity import (
@@ -33,7 +34,7 @@ from raftd.storage.identity import (
     expect_token,
 )
 from raftd.storage.kvstore import ColumnFamily, KeyValueStore, StoreError
-from raftd.storage.log_store import LogStore
+from raftd.storage.log_store import SIDE_RECOVERING, UNFINISHED_RECOVERY, LogStore
 from raftd.storage.rocksdb import RocksStore
 from raftwire.errors import WireError
 from raftwire.limits import MEMBERS_MAX
@@ -183,9 +184,8 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
             if parent == directory and _owner_check_applies(directory):
                 check_data_dir(directory, correct_mode=False)
             if is_initialized(directory):
-                may_open = not running and not is_being_moved(directory)
-                _require_own_data(config, directory, may_open)
-                yield from _check_migration(config, directory, may_open)
+                _require_own_data(config, directory, running)
+                yield from _check_migration(config, directory, running)
             else:
                 yield from _check_new_data(config, directory)
         except (StoreError, IdentityError, UnknownStateMachine) as error:
@@ -205,11 +205,13 @@ def _check_new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
     create(config.state_machine)
 
 
-def _require_own_data(config: DaemonConfig, directory: Path, may_open: bool) -> None:
+def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> None:
     """Raise the error that a start would if the data is not this node's. Skips the log."""
-    if may_open:
-        RocksStore.require_database(directory)
+    holder = holder_of_database(directory)
+    RocksStore.require_database(holder)
     refuse_damaged(directory)
+    if exists(directory / f"{SIDE_RECOVERING}.json"):
+        raise IdentityError(UNFINISHED_RECOVERY)
     file = directory / f"{SIDE_IDENTITY}.json"
     try:
         identity = Identity.decode(file.read_bytes(), str(file))
@@ -219,22 +221,25 @@ def _require_own_data(config: DaemonConfig, directory: Path, may_open: bool) -> 
     chosen = config.origins["state_machine"] != "default"
     machine = config.state_machine if chosen else identity.state_machine
     create(machine)
-    if not may_open:
+    if running:
         expect(identity, state_machine=machine)
     elif config.cluster_token or machine != identity.state_machine:
-        with closing(RocksStore.open_read_only(directory)) as store:
+        with closing(RocksStore.open_read_only(holder)) as store:
             try:
                 expect(identity, state_machine=machine)
                 expect_token(stored_token(store), config.cluster_token)
             except IdentityError:
-                if not is_superseded(config, LogStore.open(readable(store), read_only=True)):
+                # In the middle of a move, the log cannot be opened.
+                if holder != directory or not is_superseded(
+                    config, LogStore.open(readable(store), read_only=True)
+                ):
                     raise
 
 
-def _check_migration(config: DaemonConfig, directory: Path, may_open: bool) -> Iterator[str]:
-    if config.max_cluster_version != 1 or not may_open:
+def _check_migration(config: DaemonConfig, directory: Path, running: bool) -> Iterator[str]:
+    if config.max_cluster_version != 1 or running:
         return
-    with closing(RocksStore.open_read_only(directory)) as store:
+    with closing(RocksStore.open_read_only(holder_of_database(directory))) as store:
         if is_earlier(store):
             yield (
                 f"--data-dir {directory} holds data of release 0.1a, which can only be migrated "

@@ -62,6 +62,10 @@ VERIFY_BYTES: Final = 8 * 1024 * 1024
 SIDE_INITIALIZING: Final = "initializing"
 SIDE_RECOVERING: Final = "recovering"
 """Exists while a survivor's store becomes that of a new cluster; see `raftd.offline.recover`."""
+UNFINISHED_RECOVERY: Final = (
+    "a recovery was begun on this store and not finished, so it belongs to no cluster;"
+    " run the same raftctl recover apply again, it continues where it stopped"
+)
 
 _LOG = ColumnFamily.LOG
 _META = ColumnFamily.META
@@ -197,10 +201,7 @@ class LogStore:
             CorruptionError: The store is damaged.
         """
         if kv.side_read(SIDE_RECOVERING) is not None:
-            raise IdentityError(
-                "a recovery was begun on this store and not finished, so it belongs to no cluster;"
-                " run the same raftctl recover apply again, it continues where it stopped"
-            )
+            raise IdentityError(UNFINISHED_RECOVERY)
         identity = load_identity(kv)
         expect(identity, node_id)
         store = cls(kv, identity)

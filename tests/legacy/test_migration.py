@@ -18,7 +18,7 @@ from raftd import failpoints
 from raftd.bootstrap import cluster_id_of
 from raftd.cli import main
 from raftd.legacy import directory
-from raftd.storage.identity import LaterFormat
+from raftd.storage.identity import LaterFormat, check_token
 from raftd.storage.kvstore import ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.processes import Cluster, environment, wait_for
@@ -91,14 +91,18 @@ def test_a_migration_survives_a_kill_at_each_step(lone):
         node = cluster[1]
         shutil.copytree(lone[0], node.data_dir)
         # To compare a token, the check opens the database.
-        check = ["--check-config", "--id=1", "--cluster-token=blue", *node.arguments]
+        with closing(RocksStore.open(node.data_dir)) as kv:
+            check_token(kv, "blue")
+        check = ["--check-config", "--id=1", *node.arguments]
         check += [f"--data-dir={node.data_dir}", f"--admin-socket={node.socket}"]
         for place, _ in STEPS:
             die_at(node, place)
             # The harness reaps late, and the check would take the zombie for a running node.
             (node.data_dir / "LOCK").write_text("")
-            ran = CliRunner().invoke(main, check)
+            ran = CliRunner().invoke(main, [*check, "--cluster-token=blue"])
             assert ran.exit_code == 0, ran.output
+            ran = CliRunner().invoke(main, [*check, "--cluster-token=red"])
+            assert "another --cluster-token" in ran.output, place
         cluster.start()
         assert_serves(node, lone[1])
         assert not (node.data_dir / directory.MIGRATION_DIR).exists()

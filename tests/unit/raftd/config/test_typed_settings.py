@@ -173,15 +173,25 @@ def test_check_config_refuses_what_a_start_would(stopped, words, start):
             assert subprocess.run(command, env=environment(), timeout=60, check=False).returncode
 
 
+@pytest.mark.parametrize("pid", ["", "1"], ids=["stopped", "pid reused"])
 @pytest.mark.parametrize("lost", ["db", "db/CURRENT"])
-def test_check_config_sees_that_the_database_is_gone(stopped, tmp_path, lost):
+def test_check_config_sees_that_the_database_is_gone(stopped, tmp_path, lost, pid):
     *arguments, data_dir = stopped[1]
     arguments.append("--cluster-token=")  # To compare a token, the check opens the database.
     copy = shutil.copytree(data_dir.removeprefix("--data-dir="), tmp_path / "copy")
     assert check(*arguments, f"--data-dir={copy}").exit_code == 0
     (copy / lost).rename(tmp_path / "aside")
+    (copy / "LOCK").write_text(pid)
     ran = check(*arguments, f"--data-dir={copy}")
     assert (ran.exit_code, "is gone" in ran.stderr) == (2, True), ran.stderr
+
+
+def test_check_config_sees_an_unfinished_recovery(stopped, tmp_path):
+    *arguments, data_dir = stopped[1]
+    copy = shutil.copytree(data_dir.removeprefix("--data-dir="), tmp_path / "copy")
+    (copy / "recovering.json").write_text("{}")
+    ran = check(*arguments, f"--data-dir={copy}")
+    assert (ran.exit_code, "recover apply again" in ran.stderr) == (2, True), ran.stderr
 
 
 @pytest.mark.parametrize(
