@@ -12,7 +12,7 @@ from raftd.check_ports import check_ports
 from raftd.config.certificates import SecurityError
 from raftd.config.daemon_config import DaemonConfig
 from raftd.config.tls_files import load
-from raftd.legacy.directory import holder_of_database, is_earlier, readable
+from raftd.legacy.directory import is_being_moved, is_earlier, readable
 from raftd.service.access import group_id
 from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
 from raftd.state_machine.registry import UnknownStateMachine, create
@@ -183,6 +183,9 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
             check_name(directory)
             if parent == directory and _owner_check_applies(directory):
                 check_data_dir(directory, correct_mode=False)
+            # The database is between two places; only the start can finish the move and open it.
+            if is_being_moved(directory):
+                return
             if is_initialized(directory):
                 _require_own_data(config, directory, running)
                 yield from _check_migration(config, directory, running)
@@ -207,8 +210,7 @@ def _check_new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
 
 def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> None:
     """Raise the error that a start would if the data is not this node's. Skips the log."""
-    holder = holder_of_database(directory)
-    RocksStore.require_database(holder)
+    RocksStore.require_database(directory)
     refuse_damaged(directory)
     if exists(directory / f"{SIDE_RECOVERING}.json"):
         raise IdentityError(UNFINISHED_RECOVERY)
@@ -224,22 +226,19 @@ def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> N
     if running:
         expect(identity, state_machine=machine)
     elif config.cluster_token or machine != identity.state_machine:
-        with closing(RocksStore.open_read_only(holder)) as store:
+        with closing(RocksStore.open_read_only(directory)) as store:
             try:
                 expect(identity, state_machine=machine)
                 expect_token(stored_token(store), config.cluster_token)
             except IdentityError:
-                # In the middle of a move, the log cannot be opened.
-                if holder != directory or not is_superseded(
-                    config, LogStore.open(readable(store), read_only=True)
-                ):
+                if not is_superseded(config, LogStore.open(readable(store), read_only=True)):
                     raise
 
 
 def _check_migration(config: DaemonConfig, directory: Path, running: bool) -> Iterator[str]:
     if config.max_cluster_version != 1 or running:
         return
-    with closing(RocksStore.open_read_only(holder_of_database(directory))) as store:
+    with closing(RocksStore.open_read_only(directory)) as store:
         if is_earlier(store):
             yield (
                 f"--data-dir {directory} holds data of release 0.1a, which can only be migrated "

@@ -555,7 +555,9 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
         yield Finding("data", FAIL, facts.data_text, advice)
         return
     for problem in facts.settings:
-        yield Finding("settings", FAIL, problem, f"correct that, then {start}")
+        # The check of the settings sees some damage too, which needs other advice.
+        if not (facts.data_code == "CORRUPT" and facts.data_text.startswith(problem)):
+            yield Finding("settings", FAIL, problem, f"correct that, then {start}")
     if facts.data_code == "LOCKED":
         yield Finding(
             "data",

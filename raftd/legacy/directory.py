@@ -57,7 +57,7 @@ def prepare(directory: Path) -> None:
     """
     identity = _read(directory / _IDENTITY_FILE)
     refuse_later_format(identity, str(directory / _IDENTITY_FILE))
-    if (directory / MIGRATION_DIR).exists() and _is_committed(directory):
+    if is_being_moved(directory):
         check_data_dir(directory)
         lock = DirectoryLock(directory)
         try:
@@ -71,10 +71,9 @@ def prepare(directory: Path) -> None:
             lock.release()
 
 
-def holder_of_database(directory: Path) -> Path:
-    """Return the folder whose database a start will use, which `prepare` may have yet to move."""
-    folder = directory / MIGRATION_DIR
-    return folder if (folder / DB_DIR).exists() and _is_committed(directory) else directory
+def is_being_moved(directory: Path) -> bool:
+    """Return whether the files of a committed migration have yet to be moved into place."""
+    return (directory / MIGRATION_DIR).exists() and _is_committed(directory)
 
 
 async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from tests.harness.ctl import on, run_ctl
-from tests.harness.processes import Cluster, wait_for
+from tests.harness.processes import Cluster, running_cluster, wait_for
 
 
 def test_doctor_gives_the_steps_for_a_missing_volume_once():
@@ -83,3 +83,17 @@ def test_doctor_knows_of_a_start_that_could_not_read_its_settings():
         assert "missing.toml" not in on(node, "doctor").out
         fail()
         assert "missing.toml" in on(node, "doctor").out
+
+
+def test_doctor_does_not_blame_the_settings_for_a_lost_database():
+    with running_cluster(1) as cluster:
+        node, file = cluster[1], cluster.folder / "raftd.toml"
+        assert node.terminate() == 0
+        (node.data_dir / "db").rename(cluster.folder / "aside")
+        file.write_text(
+            f"node = {{id = 1, data_dir = '{node.data_dir}'}}\nadmin.socket = '{node.socket}'\n"
+            f"cluster.peers = '1={node.address}'\n"
+        )
+        findings = on(node, "--json", "doctor", "--config", str(file)).data["findings"]
+        assert [each["check"] for each in findings] == ["data", "raftd"]
+        assert "keep every data directory" in findings[0]["advice"]

@@ -95,14 +95,15 @@ def test_a_migration_survives_a_kill_at_each_step(lone):
             check_token(kv, "blue")
         check = ["--check-config", "--id=1", *node.arguments]
         check += [f"--data-dir={node.data_dir}", f"--admin-socket={node.socket}"]
-        for place, _ in STEPS:
+        for place, is_unchanged in STEPS:
             die_at(node, place)
             # The harness reaps late, and the check would take the zombie for a running node.
             (node.data_dir / "LOCK").write_text("")
             ran = CliRunner().invoke(main, [*check, "--cluster-token=blue"])
             assert ran.exit_code == 0, ran.output
-            ran = CliRunner().invoke(main, [*check, "--cluster-token=red"])
-            assert "another --cluster-token" in ran.output, place
+            if is_unchanged:
+                ran = CliRunner().invoke(main, [*check, "--cluster-token=red"])
+                assert "another --cluster-token" in ran.output, place
         cluster.start()
         assert_serves(node, lone[1])
         assert not (node.data_dir / directory.MIGRATION_DIR).exists()
