@@ -183,10 +183,9 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
             check_name(directory)
             if parent == directory and _owner_check_applies(directory):
                 check_data_dir(directory, correct_mode=False)
-            # The database is between two places; only the start can finish the move and open it.
-            if is_being_moved(directory):
-                return
-            if is_initialized(directory):
+            if is_being_moved(directory):  # Only a start can finish the move and open the data.
+                _require_identity(config, directory)
+            elif is_initialized(directory):
                 _require_own_data(config, directory, running)
                 yield from _check_migration(config, directory, running)
             else:
@@ -208,12 +207,8 @@ def _check_new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
     create(config.state_machine)
 
 
-def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> None:
-    """Raise the error that a start would if the data is not this node's. Skips the log."""
-    RocksStore.require_database(directory)
-    refuse_damaged(directory)
-    if exists(directory / f"{SIDE_RECOVERING}.json"):
-        raise IdentityError(UNFINISHED_RECOVERY)
+def _require_identity(config: DaemonConfig, directory: Path) -> tuple[Identity, str]:
+    """Return the identity, if it is this node's, and the state machine, if it is installed."""
     file = directory / f"{SIDE_IDENTITY}.json"
     try:
         identity = Identity.decode(file.read_bytes(), str(file))
@@ -223,6 +218,16 @@ def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> N
     chosen = config.origins["state_machine"] != "default"
     machine = config.state_machine if chosen else identity.state_machine
     create(machine)
+    return identity, machine
+
+
+def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> None:
+    """Raise the error that a start would if the data is not this node's. Skips the log."""
+    RocksStore.require_database(directory)
+    refuse_damaged(directory)
+    if exists(directory / f"{SIDE_RECOVERING}.json"):
+        raise IdentityError(UNFINISHED_RECOVERY)
+    identity, machine = _require_identity(config, directory)
     if running:
         expect(identity, state_machine=machine)
     elif config.cluster_token or machine != identity.state_machine:

@@ -291,9 +291,10 @@ def _settings(
     settings = json.loads(printed.stdout) if printed.returncode == 0 else {}
     if checked.returncode == 0:
         return [], settings
+    # A problem's further lines are its advice.
+    _, *found = re.split("^raftd: ", checked.stderr, flags=re.MULTILINE)
     lines = checked.stderr.splitlines() or ["raftd --check-config failed"]
-    found = [line.removeprefix("raftd: ") for line in lines if line.startswith("raftd: ")]
-    return found or lines[-1:], settings
+    return [problem.rstrip() for problem in found] or lines[-1:], settings
 
 
 def _inspect_data(folder: Path, facts: DownNode) -> None:

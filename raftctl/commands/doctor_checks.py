@@ -554,10 +554,12 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
         advice = "run raftctl doctor as root, or as the user that raftd runs as"
         yield Finding("data", FAIL, facts.data_text, advice)
         return
+    is_damaged = facts.data_code == "CORRUPT"
     for problem in facts.settings:
-        # The check of the settings sees some damage too, which needs other advice.
-        if not (facts.data_code == "CORRUPT" and facts.data_text.startswith(problem)):
-            yield Finding("settings", FAIL, problem, f"correct that, then {start}")
+        # The check of the settings sees some damage too, which is reported once.
+        if not (is_damaged and problem == facts.data_text):
+            reason, steps = _split(problem)
+            yield Finding("settings", FAIL, reason, steps or f"correct that, then {start}")
     if facts.data_code == "LOCKED":
         yield Finding(
             "data",
@@ -583,7 +585,8 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
         reason, steps = _split(stopped["reason"])
         advice = stopped["advice"] or steps or f"correct that; then {start}"
         yield Finding("stopped", FAIL, f"raftd stopped at {when}: {reason}", advice)
-        if not by_settings:
+        by_data = stopped["status"] in (ExitCode.PRECONDITION, ExitCode.CORRUPT)
+        if not by_settings and (by_data or not is_damaged):
             return
     if facts.data_code == "MISSING":
         advice = in_lines(
@@ -593,7 +596,7 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
             f"if raftd runs with --join: {_JOIN_LOG}" if facts.join is None and not stopped else "",
         )
         yield Finding("data", FAIL, f"there is no data in {facts.data_dir}", advice)
-    elif facts.data_code == "CORRUPT":
+    elif is_damaged:
         reason, steps = _split(facts.data_text)
         yield Finding("data", FAIL, reason, in_lines(steps, SORT_OUT, SALVAGE))
     elif facts.data_code:

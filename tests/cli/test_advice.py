@@ -1,7 +1,13 @@
 """raftctl prints each step of advice once, and one member on a line."""
 
+import shutil
+import socket
 from dataclasses import replace
 
+import pytest
+
+from raftd.storage.damage import record_damage
+from raftwire.values import split_address
 from tests.harness.ctl import on, run_ctl
 from tests.harness.processes import Cluster, running_cluster, wait_for
 
@@ -85,15 +91,44 @@ def test_doctor_knows_of_a_start_that_could_not_read_its_settings():
         assert "missing.toml" in on(node, "doctor").out
 
 
-def test_doctor_does_not_blame_the_settings_for_a_lost_database():
+@pytest.fixture
+def stopped():
+    """Yield a node that has run, and a function that returns doctor's findings by check."""
     with running_cluster(1) as cluster:
         node, file = cluster[1], cluster.folder / "raftd.toml"
         assert node.terminate() == 0
-        (node.data_dir / "db").rename(cluster.folder / "aside")
         file.write_text(
             f"node = {{id = 1, data_dir = '{node.data_dir}'}}\nadmin.socket = '{node.socket}'\n"
             f"cluster.peers = '1={node.address}'\n"
         )
-        findings = on(node, "--json", "doctor", "--config", str(file)).data["findings"]
-        assert [each["check"] for each in findings] == ["data", "raftd"]
-        assert "keep every data directory" in findings[0]["advice"]
+
+        def findings():
+            found = on(node, "--json", "doctor", "--config", str(file)).data["findings"]
+            return {each["check"]: each for each in found}
+
+        yield node, findings
+
+
+def test_doctor_does_not_blame_the_settings_for_a_lost_database(stopped):
+    node, findings = stopped
+    shutil.rmtree(node.data_dir / "db")
+    found = findings()
+    assert list(found) == ["data", "raftd"]
+    assert "keep every data directory" in found["data"]["advice"]
+
+
+def test_doctor_shows_damage_after_a_start_that_failed_for_another_reason(stopped):
+    node, findings = stopped
+    with socket.create_server(split_address(node.address)):
+        node.start()
+        assert node.wait() not in (0, 4, 9)
+    shutil.rmtree(node.data_dir / "db")
+    assert list(findings()) == ["stopped", "data", "raftd"]
+
+
+def test_doctor_keeps_the_advice_of_the_check(stopped):
+    node, findings = stopped
+    record_damage(node.data_dir, "a block has a wrong checksum")
+    first, *_ = findings().values()
+    assert "was found damaged" in first["text"]
+    assert "raftctl offline check" in first["advice"]

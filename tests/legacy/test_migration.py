@@ -35,6 +35,7 @@ from tests.legacy.old_data import (
 )
 
 KV = ("--state-machine", "kv")
+UNKNOWN = ("--state-machine", "nonesuch")
 
 
 @pytest.fixture(scope="module")
@@ -101,6 +102,7 @@ def test_a_migration_survives_a_kill_at_each_step(lone):
             (node.data_dir / "LOCK").write_text("")
             ran = CliRunner().invoke(main, [*check, "--cluster-token=blue"])
             assert ran.exit_code == 0, ran.output
+            assert "no state machine" in CliRunner().invoke(main, [*check, *UNKNOWN]).output
             if is_unchanged:
                 ran = CliRunner().invoke(main, [*check, "--cluster-token=red"])
                 assert "another --cluster-token" in ran.output, place
