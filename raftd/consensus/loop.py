@@ -609,6 +609,8 @@ class RaftLoop(NodeContext):
             self._unheard -= self._heard_after_flush
         log = self.raft.raft_log
         applied = log.applied
+        if self.raft.membership_log:
+            self.lost_entries.note_growth(self._driver.last_index_at(mark))
         self._driver.end_sync(mark)
         if applied < log.committed:
             # The flush may have completed a majority, or what is committed may have waited for it.

@@ -126,11 +126,14 @@ class LostEntries:
         if self.settled_term != raft.term and is_compared and raft.committed_in_own_term():
             self.settled_term = raft.term
 
-    def note_growth(self) -> None:
+    def note_growth(self, flushed: int = 0) -> None:
         """Record the entry by which other nodes vote, if this one has voted alone. Blocks.
 
         Call it before a Finalize is acknowledged, before a peer is told that a change is committed,
         and before a configuration is used.
+
+        Args:
+            flushed: The last index of a finished flush that the core does not know of yet.
         """
         raft, own = self._raft, {self._context.id}
         is_only_voter = raft.prs.configuration.voters == own
@@ -141,7 +144,9 @@ class LostEntries:
         voters = set(raft.prs.voter_ids()).union(*added.values())
         if voters == own:
             return
-        ends = self._context.unapplied("FINALIZE")
+        # A Finalize that a power cut tears was never acknowledged, and must not prevent an abort.
+        durable = max(flushed, raft.raft_log.persisted)
+        ends = [index for index in self._context.unapplied("FINALIZE") if index <= durable]
         committed = max(raft.prs.config_index, raft.raft_log.first_index() - 1, *added)
         last = self._place(max([committed, *ends]))
         growth = Growth(*last, sorted(voters), *self._place(committed))

@@ -96,6 +96,11 @@ class Driver(Generic[AppliedT]):
         """Return the mark of a flush that starts now, for `end_sync`."""
         return self.unsynced[-1].number if self.unsynced else 0
 
+    def last_index_at(self, mark: int) -> int:
+        """Return the last entry that a flush begun at ``mark`` covers; 0 if it covers none."""
+        covered = (ready for ready in self.unsynced if ready.number <= mark and ready.entries)
+        return max((ready.entries[-1].index for ready in covered), default=0)
+
     def end_sync(self, mark: int) -> None:
         """A flush begun at ``mark`` has succeeded: what it covers is durable."""
         released: list[Message] = []

@@ -13,6 +13,7 @@ from raftwire.proto.peer_pb2 import LogReport
 from tests.simulation import test_combined
 from tests.simulation.campaign import SUITE_START
 from tests.simulation.combined.growth import CHANGES, SIZES, Schedule, cases, check, schedules
+from tests.simulation.combined.hosts import cut_power
 from tests.simulation.test_combined import append_growth, ask_for_growth, done, lose_sector
 
 cluster = test_combined.cluster
@@ -145,3 +146,54 @@ def test_a_named_entry_ends_a_campaign_among_former_voters(cluster):
     first.engine.lost_entries.heard(2, report)
     # Or its own vote would elect it at the next rejection, even with an incomplete log.
     assert (raft.raft_log.committed, raft.state) == (finalize, StateRole.Follower)
+
+
+def write_finalize(cluster, leader):
+    """Return when node 1, the only old voter, has written a Finalize and begun to flush it."""
+    run = cluster(1, delay_ms=10.0, flush_ms=(5.0, 5.0))
+    first = run.world.nodes[1]
+    ask_for_growth(run, "BEGIN", 2)
+    assert run.wait(5000.0, run.world.nodes[2].raft.is_in_membership_change)
+    if leader != 1:
+        assert run.request(1, 5.0, transfer_leader={"id": leader}).error is None
+    run.wait(3000.0)
+    first.note_end()
+    run.ask(leader, 10.0, member_change=Change(kind=Change.FINALIZE, unsafe=True))
+
+    def is_written():
+        return any(index <= first.disk.view.last for index in first.engine.unapplied("FINALIZE"))
+
+    assert run.wait(5000.0, is_written)
+    (finalize,) = first.engine.unapplied("FINALIZE")
+    assert first.disk.platter.last < finalize
+    return run, finalize
+
+
+@pytest.mark.parametrize("leader", [1, 2])
+def test_a_torn_finalize_does_not_prevent_the_abort(cluster, leader):
+    run, _ = write_finalize(cluster, leader)
+    first, second = run.world.nodes[1], run.world.nodes[2]
+    run.kill(2)
+    cut_power(run, first, torn=True)
+    run.mend_all(but=[2])
+    run.wait(3000.0)
+    assert done(run, 1, kind=Change.ABORT).after.voters == [1]
+    run.mend_all()
+    assert run.wait(10_000.0, lambda: second.raft.prs.voter_ids() == {1})
+    assert run.serves(5000.0)
+
+
+@pytest.mark.parametrize("leader", [1, 2])
+def test_a_finalize_is_recorded_before_it_is_acknowledged(cluster, leader):
+    run, finalize = write_finalize(cluster, leader)
+    first = run.world.nodes[1]
+    assert run.wait(1000.0, lambda: first.raft.raft_log.persisted >= finalize)
+    lose_sector(run, 1)
+    run.kill(2)
+    run.mend_all(but=[2])
+    run.wait(3000.0)
+    error = test_combined.change(run, 1, kind=Change.ABORT).error
+    assert error is not None
+    assert "the only copy may be on node 2" in error.message
+    run.mend_all()
+    assert run.serves(20_000.0)

@@ -215,6 +215,20 @@ plant(
     needs=_test("a_write_survives_a_finalize_that_no_new_voter_has", "growth"),
 )
 plant(
+    "combined-finalize-recorded-early",
+    "the only old voter records a Finalize before its flush, and cannot abort after a torn write",
+    "test",
+    (f"{_LOST}.note_growth", "if index <= durable", "if True"),
+    needs=_test("a_torn_finalize_does_not_prevent_the_abort", "growth"),
+)
+plant(
+    "combined-finalize-recorded-late",
+    "the only old voter acknowledges a Finalize before it has recorded that entry",
+    "test",
+    (f"{_LOST}.note_growth", "max(flushed, ", "max(0, "),
+    needs=_test("a_finalize_is_recorded_before_it_is_acknowledged", "growth"),
+)
+plant(
     "combined-entries-overtake-promotion",
     "a learner acknowledges entries after its promotion before it knows that it votes",
     "test",
