@@ -10,7 +10,7 @@ from pathlib import Path
 from raftd.bootstrap import is_superseded as is_superseded
 from raftd.check_ports import check_ports
 from raftd.config.certificates import SecurityError
-from raftd.config.daemon_config import DaemonConfig
+from raftd.config.daemon_config import DaemonConfig, Damage
 from raftd.config.tls_files import load
 from raftd.legacy.directory import is_being_moved, is_earlier, readable
 from raftd.service.access import group_id
@@ -33,7 +33,7 @@ from raftd.storage.identity import (
     expect,
     expect_token,
 )
-from raftd.storage.kvstore import ColumnFamily, KeyValueStore, StoreError
+from raftd.storage.kvstore import ColumnFamily, CorruptionError, KeyValueStore, StoreError
 from raftd.storage.log_store import SIDE_RECOVERING, UNFINISHED_RECOVERY, LogStore
 from raftd.storage.rocksdb import RocksStore
 from raftwire.errors import WireError
@@ -190,6 +190,8 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
                 yield from _check_migration(config, directory, running)
             else:
                 yield from _check_new_data(config, directory)
+        except CorruptionError as error:
+            yield Damage(error)
         except (StoreError, IdentityError, UnknownStateMachine) as error:
             yield str(error)
         except OSError as error:

@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from raftd.config.daemon_config import ConfigError, DaemonConfig, load
+from raftd.config.daemon_config import ConfigError, DaemonConfig, Damage, load
 from raftd.config.options import BY_KEY, OPTIONS, Option
 from raftd.config.subjects import by_subject
 from raftd.version import __version__
@@ -109,6 +109,8 @@ def _run(
         for problem in error.problems:
             line = f"raftd: {problem}"
             click.echo(with_priority("error", line) if in_journal(sys.stderr) else line, err=True)
+        if check_config and print_config and as_json:
+            click.echo(_problems_as_json(error))
         sys.exit(EXIT_USAGE)
     if print_config or check_config:
         _warn(settings.warnings)  # A start logs them.
@@ -164,6 +166,14 @@ def _as_json(config: DaemonConfig, origin: bool) -> str:
             "reloadable": option.reload,
         }
     return json.dumps(document, indent=2)
+
+
+def _problems_as_json(error: ConfigError) -> str:
+    problems = [
+        {"cause": "damage" if isinstance(problem, Damage) else "settings", "text": problem}
+        for problem in error.problems
+    ]
+    return json.dumps({"problems": problems})
 
 
 def sample() -> str:

@@ -187,7 +187,7 @@ def _inspect_host(
             flags += ["--data-dir", str(data_dir)]
         file = ["--config", str(config_file or unit[0])]
         facts.start = facts.start or shlex.join(["raftd", *file, *flags])
-        facts.settings, settings = _settings(file + flags if config_file else flags, environ)
+        settings = _inspect_settings(file + flags if config_file else flags, environ, facts)
     facts.node = int(settings.get("node", {}).get("id") or node)
     if settings:
         facts.join = settings.get("cluster", {}).get("join", ())
@@ -266,14 +266,14 @@ def _unit_environment(node: int, config_file: str, variables: str) -> dict[str, 
     return found | {name.strip(): value.strip().strip("\"'") for name, value in pairs}
 
 
-def _settings(
-    arguments: list[str], environ: Mapping[str, str]
-) -> tuple[list[str], Mapping[str, Any]]:
-    """Have raftd check its settings; return the errors, and the settings if they can be read."""
+def _inspect_settings(
+    arguments: list[str], environ: Mapping[str, str], facts: DownNode
+) -> Mapping[str, Any]:
+    """Have raftd check its settings and note the problems; return the settings, if readable."""
 
     def run(*more: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(  # noqa: S603 - our own program
-            command_line("raftd", *arguments, *more),
+            command_line("raftd", *arguments, "--print-config", "--json", *more),
             env=os.environ | environ,
             capture_output=True,
             text=True,
@@ -282,19 +282,28 @@ def _settings(
         )
 
     try:
-        checked, printed = run("--check-config"), run("--print-config", "--json")
+        checked, printed = run("--check-config"), run()
     except subprocess.TimeoutExpired:
-        return [
+        facts.settings = [
             f"raftd --check-config did not end within {CHECK_SECONDS} s: the settings file, or a "
             "file that it names, may be a pipe or on a disk that hangs"
-        ], {}
-    settings = json.loads(printed.stdout) if printed.returncode == 0 else {}
-    if checked.returncode == 0:
-        return [], settings
-    # A problem's further lines are its advice.
-    _, *found = re.split("^raftd: ", checked.stderr, flags=re.MULTILINE)
-    lines = checked.stderr.splitlines() or ["raftd --check-config failed"]
-    return [problem.rstrip() for problem in found] or lines[-1:], settings
+        ]
+        return {}
+    if checked.returncode:
+        problems = _problems_of(checked)
+        facts.settings = [each["text"] for each in problems if each["cause"] != "damage"]
+        facts.damage = next((each["text"] for each in problems if each["cause"] == "damage"), "")
+    return json.loads(printed.stdout) if printed.returncode == 0 else {}
+
+
+def _problems_of(checked: subprocess.CompletedProcess[str]) -> list[dict[str, str]]:
+    """Return the problems of a failed check; if it has crashed, the last line of its error."""
+    try:
+        # The module of a state machine may print something when the check imports it.
+        return list(json.loads(checked.stdout.splitlines()[-1])["problems"])
+    except (LookupError, TypeError, ValueError):
+        lines = checked.stderr.splitlines() or ["raftd --check-config failed"]
+        return [{"cause": "settings", "text": lines[-1]}]
 
 
 def _inspect_data(folder: Path, facts: DownNode) -> None:

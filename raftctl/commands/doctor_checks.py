@@ -479,6 +479,7 @@ class DownNode:
     node: int = 0  # Its id; 0: not known.
     start: str = ""  # The command that starts it; empty: not known.
     settings: Sequence[str] = ()  # The errors in its settings.
+    damage: str = ""  # The damage for which a start would refuse its data, with the advice.
     data: Mapping[str, Any] | None = None  # As `raftctl offline info` shows it.
     join: Sequence[str] | None = None  # Whom it asks at a start without data; None: not known.
     data_dir: str = ""  # Where its data should be; empty: not known.
@@ -556,10 +557,13 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
         return
     is_damaged = facts.data_code == "CORRUPT"
     for problem in facts.settings:
-        # The check of the settings sees some damage too, which is reported once.
-        if not (is_damaged and problem == facts.data_text):
-            reason, steps = _split(problem)
-            yield Finding("settings", FAIL, reason, steps or f"correct that, then {start}")
+        reason, steps = _split(problem)
+        yield Finding("settings", FAIL, reason, steps or f"correct that, then {start}")
+    # Opening the data does not read every block, so it may miss damage that a node has recorded.
+    if facts.damage and not is_damaged:
+        yield Finding("data", FAIL, *_split(facts.damage))
+        if facts.stopped is not None and facts.stopped["status"] == ExitCode.CORRUPT:
+            return
     if facts.data_code == "LOCKED":
         yield Finding(
             "data",

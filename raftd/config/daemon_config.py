@@ -43,6 +43,12 @@ class ConfigError(Exception):
         self.problems = problems
 
 
+class Damage(str):
+    """A problem of a `ConfigError` that no setting corrects: the node's data is damaged."""
+
+    __slots__ = ()
+
+
 # --- reading ----------------------------------------------------------------------------------
 
 

@@ -104,7 +104,9 @@ def stopped():
 
         def findings():
             found = on(node, "--json", "doctor", "--config", str(file)).data["findings"]
-            return {each["check"]: each for each in found}
+            by_check = {each["check"]: each for each in found}
+            assert len(by_check) == len(found), found
+            return by_check
 
         yield node, findings
 
@@ -126,9 +128,14 @@ def test_doctor_shows_damage_after_a_start_that_failed_for_another_reason(stoppe
     assert list(findings()) == ["stopped", "data", "raftd"]
 
 
-def test_doctor_keeps_the_advice_of_the_check(stopped):
+@pytest.mark.parametrize("was_started", [False, True])
+def test_doctor_reports_recorded_damage_once_with_its_advice(stopped, was_started):
     node, findings = stopped
     record_damage(node.data_dir, "a block has a wrong checksum")
-    first, *_ = findings().values()
+    if was_started:
+        node.start()
+        assert node.wait() == 9
+    first, second, *_ = findings().values()
+    assert (first["check"], second["check"]) == ("data", "raftd")
     assert "was found damaged" in first["text"]
     assert "raftctl offline check" in first["advice"]

@@ -378,7 +378,8 @@ def test_a_node_that_joins_creates_no_cluster_from_its_peers(join, state):
 def test_settings_that_cannot_be_read_in_time_are_a_finding(tmp_path, monkeypatch):
     os.mkfifo(pipe := tmp_path / "raftd.toml")
     monkeypatch.setattr(doctor, "CHECK_SECONDS", 0.1)
-    (problem,), settings = doctor._settings(["--config", str(pipe)], {})
+    settings = doctor._inspect_settings(["--config", str(pipe)], {}, facts := DownNode())
+    (problem,) = facts.settings
     assert "may be a pipe" in problem
     assert not settings
 
