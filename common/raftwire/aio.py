@@ -172,7 +172,10 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
         self, call: Call[T] | Aggregate[T] | Steps[T], timeout: float | None = None
     ) -> T:
         """Send a request that a function of ``raftwire.admin`` made, and return its result."""
-        return await self._perform(call, self._pool().waits, timeout)
+        pool = self._pool()
+        if isinstance(call, Call):
+            return await self._call(call, pool.waits, timeout, pool)
+        return await self._perform(call, pool.waits, timeout)
 
     def _perform(
         self, work: Call[T] | Aggregate[T] | Steps[T], waits: Waits, timeout: float | None = None
@@ -196,7 +199,10 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             return self._poll(step, waits)
         return self._perform(step, waits, timeout)
 
-    async def _call(self, call: Call[T], waits: Waits, timeout: float | None) -> T:
+    async def _call(
+        self, call: Call[T], waits: Waits, timeout: float | None, pool: Pool | None = None
+    ) -> T:
+        """Send a call. ``pool`` saves the first attempt a lookup, which takes system calls."""
         if timeout is None:
             timeout = self.timeout if call.timeout is None else call.timeout
         timeout = checked_timeout(timeout)
@@ -207,7 +213,8 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             raise cancelled()
         while True:
             endpoint = self._route.pick(scope, attempts.failures if attempts else None)
-            pool = self._pool()
+            if pool is None or attempts is not None:
+                pool = self._pool()
             link = pool.link(endpoint, now)
             if call.writes and link.has_ended():
                 link = pool.link(endpoint, now)

@@ -35,8 +35,6 @@ _OWNER: Final = User(0, 0, Role.ADMINISTRATOR)
 class AdminConnection(Caller, PacedProtocol):
     """One client. Its requests are served in its turn, and only while it reads the answers."""
 
-    _parse = staticmethod(parse_request)
-
     def __init__(self, server: "Connections") -> None:
         super().__init__(server.service.answers, _OWNER, Account(limited=False))
         self._server = server
@@ -148,7 +146,7 @@ class AdminConnection(Caller, PacedProtocol):
             super().read_ready(*self._ready.popleft())
         else:
             self._unanswered += 1
-            request = self._parse(self._frames.popleft())
+            request = parse_request(self._frames.popleft())
             self._protocol = request.protocol
             self._take(request)
 

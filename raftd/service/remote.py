@@ -15,7 +15,7 @@ from raftd.service.budget import Account
 from raftd.service.connection import AdminConnection, Connections
 from raftd.service.gate import FOR_DATA
 from raftwire import limits, parts
-from raftwire.admin import Request, parse_request, parse_response
+from raftwire.admin import Request, parse_response
 from raftwire.errors import AdminError, Code, Outcome
 
 IDLE_SECONDS: Final = 300.0
@@ -154,6 +154,7 @@ class RemoteConnection(AdminConnection):
     # --- a node that may not serve ------------------------------------------------------------
 
     def _take(self, request: Request) -> None:
+        self._served += 1
         if self._stopping:
             self.request_failed(request.id, AdminError(Code.SHUTTING_DOWN, "the node is stopping"))
             return
@@ -163,6 +164,8 @@ class RemoteConnection(AdminConnection):
         if for_data and (refused := self._availability.refusal()) is not None:
             self.request_failed(request.id, refused)
             return
+        if body == "query":
+            self._queries[request.id] = request  # Its answer may have to be logged.
         if body == "watch":
             if len(self._watches) > 2 * len(self.tasks):
                 self._watches.intersection_update(self.tasks)
@@ -183,14 +186,6 @@ class RemoteConnection(AdminConnection):
         self._watches.clear()
 
     # --- bulk reads ---------------------------------------------------------------------------
-
-    def _parse(self, frame: bytes) -> Request:
-        """Parse a request, and remember it if its answer may have to be logged."""
-        request = parse_request(frame)
-        self._served += 1
-        if request.HasField("query"):
-            self._queries[request.id] = request
-        return request
 
     def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
         query = self._queries.pop(request_id, None)
