@@ -6,6 +6,7 @@ import gc
 import random
 import shutil
 import signal
+import socket
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -134,6 +135,15 @@ def seed(request: pytest.FixtureRequest) -> int:
 def rng(seed: int, request: pytest.FixtureRequest) -> random.Random:
     """Return a generator for this test, which does not depend on the order of the tests."""
     return random.Random(f"{seed} {request.node.nodeid}")
+
+
+@pytest.fixture
+def ipv6() -> None:
+    """Skip the test on a host without IPv6."""
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this host has no IPv6")
 
 
 @pytest.fixture

@@ -7,7 +7,6 @@ import pytest
 from raftctl.commands import doctor
 from raftctl.ports import free_port
 from tests.harness.ctl import raftctl, run_ctl
-from tests.harness.needs import require_ipv6
 from tests.harness.remote import TlsCluster, client_files
 
 
@@ -63,8 +62,7 @@ def test_a_dry_run_says_that_it_has_not_contacted_the_new_node(remote):
     assert "node 2 was not contacted" in ran.out
 
 
-def test_a_certificate_names_an_address_without_its_zone():
-    require_ipv6()
+def test_a_certificate_names_an_address_without_its_zone(ipv6):
     with TlsCluster(1) as cluster:
         renew = ("tls", "issue", "1", "--renew", "--dir", str(cluster.tls), "--host")
         raftctl(*renew, "::1")

@@ -18,7 +18,6 @@ from raftwire import AdminError, Client, Code
 from tests.etcd.grpc_client import GrpcClient
 from tests.etcd.servers import Port, Ports, b64
 from tests.harness.ctl import run_ctl
-from tests.harness.needs import require_ipv6
 from tests.harness.processes import Cluster, running_cluster, wait_for
 
 # --- the settings -----------------------------------------------------------------------------
@@ -44,8 +43,7 @@ def test_a_mapped_address_names_a_client_of_ipv4():
     assert [config.admits_plaintext(host) for host in hosts] == [True, True, False]
 
 
-def test_a_port_on_all_ipv6_addresses_serves_ipv4_too():
-    require_ipv6()
+def test_a_port_on_all_ipv6_addresses_serves_ipv4_too(ipv6):
     port = free_port()
     with running_cluster(1, f"--client-listen=[::]:{port}", "--plaintext-clients=127.0.0.1,::1"):
         for host in ("127.0.0.1", "::1"):

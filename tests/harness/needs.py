@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import io
 import shutil
-import socket
 import sys
 from collections import Counter
 from pathlib import Path
@@ -34,14 +33,6 @@ def needs(*programs: str) -> pytest.MarkDecorator:
     """Skip a test if one of these programs is not installed."""
     assert PACKAGES.keys() >= set(programs)
     return pytest.mark.needs(*programs)
-
-
-def require_ipv6() -> None:
-    """Skip the running test on a host without IPv6."""
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        pytest.skip("this host has no IPv6")
 
 
 def missing(item: pytest.Item) -> list[str]:
