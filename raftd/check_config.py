@@ -12,6 +12,7 @@ from raftd.check_ports import check_ports
 from raftd.config.certificates import SecurityError
 from raftd.config.daemon_config import DaemonConfig, Damage
 from raftd.config.tls_files import load
+from raftd.consensus.side_files import check_side_files
 from raftd.legacy.directory import is_being_moved, is_earlier, readable
 from raftd.service.access import group_id
 from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
@@ -187,6 +188,7 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
                 _require_identity(config, directory)
             elif is_initialized(directory):
                 _require_own_data(config, directory, running)
+                check_side_files(directory)
                 yield from _check_migration(config, directory, running)
             else:
                 yield from _check_new_data(config, directory)

@@ -110,7 +110,8 @@ def _run(
             line = f"raftd: {problem}"
             click.echo(with_priority("error", line) if in_journal(sys.stderr) else line, err=True)
         if check_config and print_config and as_json:
-            click.echo(_problems_as_json(error))
+            # On a line of its own: the module of a state machine may have printed something.
+            click.echo(f"\n{_problems_as_json(error)}")
         sys.exit(EXIT_USAGE)
     if print_config or check_config:
         _warn(settings.warnings)  # A start logs them.

@@ -13,6 +13,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -298,12 +299,12 @@ def _inspect_settings(
 
 def _problems_of(checked: subprocess.CompletedProcess[str]) -> list[dict[str, str]]:
     """Return the problems of a failed check; if it has crashed, the last line of its error."""
-    try:
-        # The module of a state machine may print something when the check imports it.
-        return list(json.loads(checked.stdout.splitlines()[-1])["problems"])
-    except (LookupError, TypeError, ValueError):
-        lines = checked.stderr.splitlines() or ["raftd --check-config failed"]
-        return [{"cause": "settings", "text": lines[-1]}]
+    # The module of a state machine may print other lines, also at the exit.
+    for line in reversed(checked.stdout.splitlines()):
+        with suppress(LookupError, TypeError, ValueError):
+            return list(json.loads(line)["problems"])
+    lines = checked.stderr.splitlines() or ["raftd --check-config failed"]
+    return [{"cause": "settings", "text": lines[-1]}]
 
 
 def _inspect_data(folder: Path, facts: DownNode) -> None:

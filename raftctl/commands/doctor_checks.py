@@ -555,15 +555,15 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
         advice = "run raftctl doctor as root, or as the user that raftd runs as"
         yield Finding("data", FAIL, facts.data_text, advice)
         return
-    is_damaged = facts.data_code == "CORRUPT"
+    is_damaged, stopped = facts.data_code == "CORRUPT", facts.stopped
     for problem in facts.settings:
         reason, steps = _split(problem)
         yield Finding("settings", FAIL, reason, steps or f"correct that, then {start}")
     # Opening the data does not read every block, so it may miss damage that a node has recorded.
     if facts.damage and not is_damaged:
         yield Finding("data", FAIL, *_split(facts.damage))
-        if facts.stopped is not None and facts.stopped["status"] == ExitCode.CORRUPT:
-            return
+        if stopped is not None and stopped["status"] == ExitCode.CORRUPT:
+            stopped = None  # It would repeat that finding.
     if facts.data_code == "LOCKED":
         yield Finding(
             "data",
@@ -581,13 +581,14 @@ def _causes(facts: DownNode, start: str) -> Iterator[Finding]:
             f"name the data directory of node {facts.node}, or select the node with --id",
         )
         return
-    stopped = facts.stopped
     # A start that refused its settings has not looked at the data.
     by_settings = stopped is not None and stopped["status"] == ExitCode.USAGE
     if stopped is not None and stopped["status"] and not (by_settings and facts.settings):
         when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(stopped["time_ms"] / 1000))
         reason, steps = _split(stopped["reason"])
         advice = stopped["advice"] or steps or f"correct that; then {start}"
+        if stopped["status"] == ExitCode.CORRUPT and facts.data is not None:
+            advice = in_lines(advice, f"if `raftctl offline check` has passed since: {start}")
         yield Finding("stopped", FAIL, f"raftd stopped at {when}: {reason}", advice)
         by_data = stopped["status"] in (ExitCode.PRECONDITION, ExitCode.CORRUPT)
         if not by_settings and (by_data or not is_damaged):

@@ -106,17 +106,22 @@ class ReadLease:
 
     def _stored_us(self) -> int:
         data = self._kv.side_read(SIDE_PROMISE)
-        try:
-            return 0 if data is None else int(json.loads(data)["timeout_us"])
-        except UNREADABLE as error:
-            raise CorruptionError(
-                f"{SIDE_PROMISE}.json cannot be read ({error})",
-                "the other data is not affected; once the node has been down for its former"
-                " election timeout, remove that file",
-            ) from error
+        return 0 if data is None else parse_promise(data)
 
     def _save(self) -> None:
         if timeout_us := self.own().timeout_us:
             self._kv.side_write(SIDE_PROMISE, json.dumps({"timeout_us": timeout_us}).encode())
         else:
             self._kv.side_delete(SIDE_PROMISE)
+
+
+def parse_promise(data: bytes) -> int:
+    """Return the microseconds of a stored promise; CorruptionError if it is damaged."""
+    try:
+        return int(json.loads(data)["timeout_us"])
+    except UNREADABLE as error:
+        raise CorruptionError(
+            f"{SIDE_PROMISE}.json cannot be read ({error})",
+            "the other data is not affected; once the node has been down for its former"
+            " election timeout, remove that file",
+        ) from error

@@ -5,6 +5,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from raftd.consensus.side_files import check_side_files
 from raftd.offline.backup import verify_file
 from raftd.offline.opening import opened, snapshot_files
 from raftd.offline.protocol import Arguments, Progress, Result
@@ -19,10 +20,11 @@ _EPOCHS = (keys.epoch_prefix(0), keys.epoch_prefix(1))
 
 
 def check(arguments: Arguments) -> Result:
-    """Check the database and the snapshots; raise CorruptionError listing all damage."""
+    """Check the database, the snapshots and the other files; CorruptionError if one is damaged."""
     with opened(arguments) as store:
         checked = check_database(arguments, store)
         checked["snapshots"] = _check_snapshots(arguments)
+        check_side_files(Path(arguments["data_dir"]))
     return checked
 
 

@@ -26,8 +26,11 @@ class Growth(NamedTuple):
 def load_growth(kv: KeyValueStore) -> Growth | None:
     """Return the record; None if there is none. Blocks."""
     data = kv.side_read(SIDE_GROWTH)
-    if data is None:
-        return None
+    return None if data is None else parse_growth(data)
+
+
+def parse_growth(data: bytes) -> Growth:
+    """Return the record in the file's contents; CorruptionError if they are damaged."""
     try:
         found = json.loads(data)
         voters = [*map(int, found["voters"])]

@@ -6,7 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from raftd.consensus.read_lease import SIDE_PROMISE
 from raftd.storage.damage import record_damage
+from raftd.storage.growth import SIDE_GROWTH
 from raftwire.values import split_address
 from tests.harness.ctl import on, run_ctl
 from tests.harness.processes import Cluster, running_cluster, wait_for
@@ -139,3 +141,21 @@ def test_doctor_reports_recorded_damage_once_with_its_advice(stopped, was_starte
     assert (first["check"], second["check"]) == ("data", "raftd")
     assert "was found damaged" in first["text"]
     assert "raftctl offline check" in first["advice"]
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("name", [SIDE_GROWTH, SIDE_PROMISE])
+def test_the_advice_on_a_damaged_side_file_leads_to_a_start(stopped, name):
+    node, findings = stopped
+    check = ("offline", "check", "--data-dir", str(node.data_dir))
+    (file := node.data_dir / f"{name}.json").write_text("{")
+    assert f"{file.name} cannot be read" in findings()["data"]["text"]
+    assert on(node, *check).code == 9
+    node.start()
+    assert node.wait() == 9
+    assert "remove that file" in findings()["data"]["advice"]
+    file.unlink()
+    assert "has passed since: raftd --config" in findings()["stopped"]["advice"]
+    assert on(node, *check).code == 0
+    node.start()
+    wait_for("the node", node.status)

@@ -399,3 +399,22 @@ def test_a_directory_that_has_lost_its_database_is_still_kept_private(tmp_path):
     tmp_path.chmod(0o777)
     doctor._inspect_data(tmp_path, facts := DownNode())
     assert (facts.data_code, tmp_path.stat().st_mode & 0o777) == ("CORRUPT", 0o700)
+
+
+def test_damage_does_not_hide_that_the_data_is_another_nodes():
+    facts = DownNode(node=2, data=DATA, damage="a bad block", stopped=stopped(9, "a bad block"))
+    damage, owner, _ = check_down(facts)
+    assert damage.text == "a bad block"
+    assert "not of node 2" in owner.text
+
+
+def test_the_output_of_a_state_machine_hides_no_problem(short_dir):
+    module = "import atexit; print('loading', end=''); atexit.register(print, 'bye')"
+    (short_dir / "noisy.py").write_text(module)
+    flags = ["--id=1", "--bootstrap=never", "--state-machine=noisy:Missing"]
+    flags += [f"--peers=1=127.0.0.1:{free_port()}", f"--data-dir={short_dir}/data"]
+    flags += [f"--admin-socket={short_dir}/s"]
+    doctor._inspect_settings(flags, {"PYTHONPATH": str(short_dir)}, facts := DownNode())
+    no_data, no_class = facts.settings
+    assert "holds no data" in no_data
+    assert "Missing" in no_class
