@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 from google.protobuf.message import Message
 
 from raftd.consensus.context import EventLoop, Timer
+from raftd.consensus.pending import Query
 from raftd.service.access import USERS_MAX, Role, User
 from raftd.service.handler import Caller
 from raftd.state_machine.applier import Applied, ApplyOutcome
@@ -212,13 +213,13 @@ class AuditLog:
         """Log a read of many keys."""
         self._bulk_read(user, verb="range", **facts, **_subject_of(wanted))
 
-    def bulk_query(self, user: User, request: Request) -> None:
+    def bulk_query(self, user: User, query: Query) -> None:
         """Log a query with a large answer, unless it has asked ``kv`` for one key."""
-        machine = request.state_machine or self._default_machine
+        machine = query.machine or self._default_machine
         if machine != "kv":
             self._bulk_read(user, verb="query", state_machine=machine)
-        elif (query := _parsed(KvQuery, request.query.data)).HasField("range"):
-            self.bulk_range(user, query.range)
+        elif (parsed := _parsed(KvQuery, query.data)).HasField("range"):
+            self.bulk_range(user, parsed.range)
 
     def bulk_result(self, user: User, result: bytes) -> None:
         """Log the keys that the ranges in a large result of a transaction have returned."""

@@ -166,7 +166,7 @@ class AdminConnection(Caller, PacedProtocol):
             self._ready.append((request_id, index, query))
             self._schedule()
         else:
-            self.send_encoded(request_id, self.answers.read(request_id, query))
+            self.send_read(request_id, query)
 
     # --- answers --------------------------------------------------------------------------------
 

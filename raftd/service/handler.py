@@ -63,7 +63,11 @@ class Caller(ABC):
 
     def read_ready(self, request_id: int, index: int, query: Query | None) -> None:
         """Answer a read from the state as it is now."""
-        self.send_encoded(request_id, self.answers.read(request_id, query))
+        self.send_read(request_id, query)
+
+    def send_read(self, request_id: int, query: Query | None, stale_ms: int = 0) -> None:
+        """Run a query, and send its answer."""
+        self.send_encoded(request_id, self.answers.read(request_id, query, stale_ms))
 
 
 Handler = Callable[[Caller, Request], Coroutine[Any, Any, Message] | AsyncIterator[Message]]

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from raftd.config.certificates import Certificate
+from raftd.consensus.pending import Query
 from raftd.service.access import User
 from raftd.service.budget import Account
 from raftd.service.connection import AdminConnection, Connections
@@ -62,7 +63,6 @@ class RemoteConnection(AdminConnection):
         self._served_before = 0
         self._busy_at = self._advanced_at = self._loop.time()
         self._advanced_to = 0  # Bytes of the partial request at that time.
-        self._queries: dict[int, Request] = {}
         self._availability = self._service.availability
         self._watches: set[int] = set()  # The ids of requests, some of which may have ended.
 
@@ -164,8 +164,6 @@ class RemoteConnection(AdminConnection):
         if for_data and (refused := self._availability.refusal()) is not None:
             self.request_failed(request.id, refused)
             return
-        if body == "query":
-            self._queries[request.id] = request  # Its answer may have to be logged.
         if body == "watch":
             if len(self._watches) > 2 * len(self.tasks):
                 self._watches.intersection_update(self.tasks)
@@ -187,11 +185,14 @@ class RemoteConnection(AdminConnection):
 
     # --- bulk reads ---------------------------------------------------------------------------
 
+    def send_read(self, request_id: int, query: Query | None, stale_ms: int = 0) -> None:
+        encoded = self.answers.read(request_id, query, stale_ms)
+        if len(encoded) > BULK_BYTES and query is not None:
+            self._service.audit.bulk_query(self.user, query)
+        super().send_encoded(request_id, encoded)
+
     def send_encoded(self, request_id: int, encoded: bytes, *, more: bool = False) -> None:
-        query = self._queries.pop(request_id, None)
-        if len(encoded) > BULK_BYTES and not more:
-            if query is not None:
-                self._service.audit.bulk_query(self.user, query)
-            elif result := parse_response(encoded).propose.result:
-                self._service.audit.bulk_result(self.user, result)
+        is_bulk = len(encoded) > BULK_BYTES and not more
+        if is_bulk and (result := parse_response(encoded).propose.result):
+            self._service.audit.bulk_result(self.user, result)
         super().send_encoded(request_id, encoded, more=more)

@@ -383,8 +383,7 @@ class Service(Relaying):
             if not query.max_stale_ms or stale_ms <= query.max_stale_ms:
                 if self.lacks_data(request):
                     return self._view.no_leader_error()
-                answer = self.answers.read(request.id, wanted, stale_ms)
-                caller.send_encoded(request.id, answer)
+                caller.send_read(request.id, wanted, stale_ms)
                 node.reads.refresh()
                 return None
             if not node.reads.can_ask():

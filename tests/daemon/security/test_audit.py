@@ -9,8 +9,9 @@ import pytest
 
 from raftctl.ports import free_port
 from raftwire import AdminError, kv
+from raftwire.frame import encode_frame
 from raftwire.proto.admin_pb2 import MemberChangeRequest, Request
-from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0, KvCompare
+from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0, KvCompare, KvQuery
 from tests.harness.processes import wait_for
 from tests.harness.secured import Secured
 
@@ -147,6 +148,19 @@ def test_watches_and_renewals_are_logged_in_every_protocol(cluster):
     for client in ("framed", "posting"):
         assert len(records(cluster, client, verb="renew", leases=[5])) == 1
         assert len(records(cluster, client, verb="watch", key="seen")) == 1
+
+
+@pytest.mark.parametrize("consistency", ["LINEARIZABLE", "STALE"])
+def test_a_large_read_is_logged_although_another_request_has_its_id(cluster, consistency):
+    cluster.issue(name := consistency.lower(), "--read-write")
+    wanted = KvQuery(range={"key": b"large/", "prefix": True}).SerializeToString()
+    read = Request(id=7, query={"data": wanted, "consistency": consistency}, state_machine="kv")
+    other = Request(id=7, query={"data": kv.get("none")}, state_machine="kv")
+    with cluster.frames(name) as frames:
+        frames.ask(propose(kv.put("large/1", "v" * 10_000)))
+        frames.sock.sendall(b"".join(encode_frame(r.SerializeToString()) for r in (read, other)))
+        assert max(frames.receive().ByteSize() for _ in range(2)) > 10_000
+    assert len(records(cluster, name, verb="range", key="large/")) == 1
 
 
 def test_a_large_read_in_a_transaction_that_writes_is_logged(cluster):
