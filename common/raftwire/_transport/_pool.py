@@ -73,6 +73,8 @@ class Pool:
                 return link
             link.retire()
         link = self._shared[endpoint, use, number] = self._new_link(endpoint, exclusive=False)
+        if self.closed:  # By a signal handler just now: only its user can still close the link.
+            link.retired = True
         return link
 
     def poll_link(self, endpoint: str) -> AsyncConnection:

@@ -8,8 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 import psutil
 import pytest
 
-from raftwire import AsyncClient, Code
+from raftwire import AdminError, AsyncClient, Code
 from raftwire._locks import _lease
+from raftwire._transport._pool import Pool
 from tests.harness.loops import run_in_uvloop
 from tests.harness.processes import DEADLINE, wait_for
 
@@ -44,6 +45,24 @@ def test_each_call_has_a_loop_of_its_own(single, run):
     with ThreadPoolExecutor(8) as threads:
         assert list(threads.map(lambda name: run(view(name)), names)) == names
     assert psutil.Process().num_fds() <= before
+
+
+def test_a_connection_that_is_made_during_a_close_does_not_stay_open(single):
+    async def main():
+        client, links = AsyncClient(single, timeout=DEADLINE), []
+
+        def after_a_signal(*arguments, **options):
+            client._close_pools()
+            links.append(Pool._new_link(pool, *arguments, **options))
+            return links[-1]
+
+        pool = client._pool()
+        pool._new_link = after_a_signal
+        with pytest.raises(AdminError, match="CANCELLED"):
+            await client.status()
+        assert [bool(link.channel.closed) for link in links] == [True]
+
+    asyncio.run(main())
 
 
 def test_closing_ends_the_waits_of_every_loop(single):
