@@ -8,6 +8,7 @@ import json
 from typing import Final, NamedTuple
 
 from raftd.storage.kvstore import UNREADABLE, CorruptionError, KeyValueStore
+from raftwire.errors import SORT_OUT, in_lines
 
 SIDE_GROWTH: Final = "growth"
 
@@ -39,8 +40,13 @@ def parse_growth(data: bytes) -> Growth:
     except UNREADABLE as error:
         raise CorruptionError(
             f"{SIDE_GROWTH}.json cannot be read ({error})",
-            "the other data is not affected; remove that file once another member leads, or if this"
-            " node is the only voter",
+            in_lines(
+                "try to start the node once; if its data directory then has no incomplete.json, or"
+                " the cluster has never had another node, remove growth.json",
+                "otherwise it may have lost the addition of voters, and would lead alone without"
+                " their writes: keep both files, and leave the node stopped",
+                SORT_OUT,
+            ),
         ) from error
 
 

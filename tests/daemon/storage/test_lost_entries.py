@@ -250,6 +250,17 @@ def test_the_first_voter_is_recovered_with_a_warning_after_it_has_lost_the_growt
         recover(cluster, plan)
 
 
+@pytest.mark.long
+def test_a_damaged_record_of_a_lost_growth_is_to_be_kept():
+    with running_cluster(1, *OPTIONS) as cluster:
+        first = grow_and_lose(cluster)
+        (first.data_dir / "growth.json").write_text("")
+        first.start()
+        assert first.wait() == 9
+        assert "then has no incomplete.json" in first.log_path.read_text()
+        assert mark_of(first).exists()
+
+
 def test_the_first_voter_does_not_lead_alone_after_it_has_lost_the_growth():
     with running_cluster(1, *OPTIONS) as cluster:
         first = grow_and_lose(cluster)
