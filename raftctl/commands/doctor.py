@@ -278,6 +278,7 @@ def _inspect_settings(
             env=os.environ | environ,
             capture_output=True,
             text=True,
+            errors="replace",
             timeout=CHECK_SECONDS,
             check=False,
         )
@@ -292,19 +293,20 @@ def _inspect_settings(
         return {}
     if checked.returncode:
         problems = _problems_of(checked)
-        facts.settings = [each["text"] for each in problems if each["cause"] != "damage"]
-        facts.damage = next((each["text"] for each in problems if each["cause"] == "damage"), "")
+        facts.settings = [text for cause, text in problems if cause != "damage"]
+        facts.damage = next((text for cause, text in problems if cause == "damage"), "")
     return json.loads(printed.stdout) if printed.returncode == 0 else {}
 
 
-def _problems_of(checked: subprocess.CompletedProcess[str]) -> list[dict[str, str]]:
-    """Return the problems of a failed check; if it has crashed, the last line of its error."""
+def _problems_of(checked: subprocess.CompletedProcess[str]) -> list[tuple[str, str]]:
+    """Return the causes and texts of a failed check; if it has crashed, its last line of errors."""
     # The module of a state machine may print other lines, also at the exit.
     for line in reversed(checked.stdout.splitlines()):
         with suppress(LookupError, TypeError, ValueError):
-            return list(json.loads(line)["problems"])
+            if found := [(each["cause"], each["text"]) for each in json.loads(line)["problems"]]:
+                return found
     lines = checked.stderr.splitlines() or ["raftd --check-config failed"]
-    return [{"cause": "settings", "text": lines[-1]}]
+    return [("settings", lines[-1])]
 
 
 def _inspect_data(folder: Path, facts: DownNode) -> None:
@@ -320,13 +322,16 @@ def _inspect_data(folder: Path, facts: DownNode) -> None:
         facts.data_code = "MISSING"
         return
     # A new volume has no data either, but it has lost+found.
-    arguments = {"data_dir": os.path.abspath(folder), "read_only": False, "may_lack_data": True}
+    arguments = {"data_dir": os.path.abspath(folder), "read_only": False, "for_doctor": True}
     try:
         facts.data = run_tool("info", arguments) or None
     except CtlError as error:
         facts.data_code, facts.data_text = error.code, error.message
     else:
-        facts.data_code = "" if facts.data else "MISSING"
+        if facts.data is None:
+            facts.data_code = "MISSING"
+        elif not facts.damage:  # Without a settings file, raftd has checked nothing.
+            facts.damage = facts.data["refusal"]
 
 
 def _disk(folder: Path) -> Iterator[Finding]:

@@ -6,6 +6,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from raftd.consensus.side_files import check_side_files
 from raftd.offline import recover
 from raftd.offline.backup import describe_configuration
 from raftd.offline.history import history_of
@@ -14,21 +15,34 @@ from raftd.offline.protocol import Arguments, Progress, Result, emit
 from raftd.snapshot.files import SnapshotFile, load
 from raftd.snapshot.format import SnapshotError
 from raftd.state_machine.clock import ClusterClock
-from raftd.storage.damage import recorded_damage
+from raftd.storage.damage import recorded_damage, refuse_damaged
 from raftd.storage.data_dir import bytes_in
 from raftd.storage.entry_text import describe
+from raftd.storage.kvstore import CorruptionError
 from raftd.storage.standing import load_standing
 from raftd.storage.timeline import TimelineState, load_timeline
 
 
 def info(arguments: Arguments) -> Result:
-    """Return identity, configuration and positions; with ``may_lack_data``, {} if it has none."""
-    try:
+    """Return identity, configuration and positions.
+
+    With ``for_doctor``, return {} if there is no data, and add the damage that prevents a start.
+    """
+    if not arguments.get("for_doctor"):
         return _info(arguments)
+    try:
+        return {**_info(arguments), "refusal": _refusal(Path(arguments["data_dir"]))}
     except NoData:
-        if arguments.get("may_lack_data"):
-            return {}
-        raise
+        return {}
+
+
+def _refusal(directory: Path) -> str:
+    try:
+        refuse_damaged(directory)
+        check_side_files(directory)
+    except CorruptionError as error:
+        return str(error)
+    return ""
 
 
 def _info(arguments: Arguments) -> Result:

@@ -150,10 +150,12 @@ def test_the_advice_on_a_damaged_side_file_leads_to_a_start(stopped, name):
     check = ("offline", "check", "--data-dir", str(node.data_dir))
     (file := node.data_dir / f"{name}.json").write_text("{")
     assert f"{file.name} cannot be read" in findings()["data"]["text"]
+    assert f"{file.name} cannot be read" in on(node, "doctor", *check[2:]).out
     assert on(node, *check).code == 9
     node.start()
     assert node.wait() == 9
-    assert "remove that file" in findings()["data"]["advice"]
+    assert "remove" in findings()["data"]["advice"]
+    assert not (node.data_dir / "incomplete.json").exists()
     file.unlink()
     assert "has passed since: raftd --config" in findings()["stopped"]["advice"]
     assert on(node, *check).code == 0

@@ -409,12 +409,18 @@ def test_damage_does_not_hide_that_the_data_is_another_nodes():
 
 
 def test_the_output_of_a_state_machine_hides_no_problem(short_dir):
-    module = "import atexit; print('loading', end=''); atexit.register(print, 'bye')"
-    (short_dir / "noisy.py").write_text(module)
-    flags = ["--id=1", "--bootstrap=never", "--state-machine=noisy:Missing"]
+    (short_dir / "noisy.py").write_text(
+        "import atexit, json, os\n"
+        "os.write(1, bytes([255]))\n"
+        "atexit.register(print, json.dumps({'problems': []}))\n"
+    )
+    (package := short_dir / "noisy-1.dist-info").mkdir()
+    (package / "METADATA").write_text("Name: noisy\nVersion: 1\n")
+    (package / "entry_points.txt").write_text("[raftd.state_machine]\nnoisy = noisy:Missing\n")
+    flags = ["--id=1", "--bootstrap=never", "--state-machine=noisy"]
     flags += [f"--peers=1=127.0.0.1:{free_port()}", f"--data-dir={short_dir}/data"]
     flags += [f"--admin-socket={short_dir}/s"]
     doctor._inspect_settings(flags, {"PYTHONPATH": str(short_dir)}, facts := DownNode())
     no_data, no_class = facts.settings
     assert "holds no data" in no_data
-    assert "Missing" in no_class
+    assert "no attribute 'Missing'" in no_class
