@@ -213,7 +213,7 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
             raise cancelled()
         while True:
             endpoint = self._route.pick(scope, attempts.failures if attempts else None)
-            if pool is None or pool.closed or attempts is not None:
+            if pool is None or attempts is not None:
                 pool = self._pool()
             link = pool.link(endpoint, now)
             if call.writes and link.has_ended():

@@ -214,7 +214,7 @@ class AuditLog:
         self._bulk_read(user, verb="range", **facts, **_subject_of(wanted))
 
     def bulk_query(self, user: User, query: Query) -> None:
-        """Log a query with a large answer, unless it has asked ``kv`` for one key."""
+        """Log a query with a large answer; of those of ``kv``, only a range of keys."""
         machine = query.machine or self._default_machine
         if machine != "kv":
             self._bulk_read(user, verb="query", state_machine=machine)

@@ -65,6 +65,15 @@ def test_a_connection_that_is_made_during_a_close_does_not_stay_open(single):
     asyncio.run(main())
 
 
+def test_a_call_that_a_close_overtakes_does_not_open_the_client_again(single):
+    client = AsyncClient(single, timeout=DEADLINE)
+    pick = client._route.pick
+    client._route.pick = lambda *arguments: client._close_pools() or pick(*arguments)
+    with pytest.raises(AdminError, match="CANCELLED"):
+        asyncio.run(client.status())
+    assert [pool.closed for pool in client._pools.values()] == [True]
+
+
 def test_closing_ends_the_waits_of_every_loop(single):
     client, watches = AsyncClient(single, timeout=DEADLINE), []
     asyncio.run(client.kv.put("other", ""))  # The revision of an empty store is 0.
