@@ -214,12 +214,14 @@ class AuditLog:
         self._bulk_read(user, verb="range", **facts, **_subject_of(wanted))
 
     def bulk_query(self, user: User, query: Query) -> None:
-        """Log a query with a large answer; of those of ``kv``, only a range of keys."""
+        """Log a query with a large answer, unless it has asked ``kv`` for one key."""
         machine = query.machine or self._default_machine
         if machine != "kv":
             self._bulk_read(user, verb="query", state_machine=machine)
         elif (parsed := _parsed(KvQuery, query.data)).HasField("range"):
             self.bulk_range(user, parsed.range)
+        elif not parsed.HasField("get"):  # The claims of a lock, or the keys of leases.
+            self._bulk_read(user, verb="query", state_machine=machine)
 
     def bulk_result(self, user: User, result: bytes) -> None:
         """Log the keys that the ranges in a large result of a transaction have returned."""

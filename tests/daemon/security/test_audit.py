@@ -163,6 +163,17 @@ def test_a_large_read_is_logged_although_another_request_has_its_id(cluster, con
     assert len(records(cluster, name, verb="range", key="large/")) == 1
 
 
+def test_a_large_read_of_claims_is_logged(cluster):
+    cluster.issue("curious", "--read-write")
+    with cluster[1].client() as client, client.lock("big", "v" * 10_000, ttl=60):
+        name = client.holder("big").key.rpartition(b"/")[0]
+        wanted = KvQuery(claims={"name": name}).SerializeToString()
+        with cluster.frames("curious") as frames:
+            answer = frames.ask(Request(query={"data": wanted}, state_machine="kv"))
+    assert answer.ByteSize() > 10_000
+    assert records(cluster, "curious", verb="query", state_machine="kv")
+
+
 def test_a_large_read_in_a_transaction_that_writes_is_logged(cluster):
     for client in ("sly", "slier"):
         cluster.issue(client, "--read-write")
