@@ -8,9 +8,20 @@ import json
 from typing import Final, NamedTuple
 
 from raftd.storage.kvstore import UNREADABLE, CorruptionError, KeyValueStore
-from raftwire.errors import SORT_OUT, in_lines
+from raftwire.errors import REPLACE, in_lines
 
 SIDE_GROWTH: Final = "growth"
+
+# Without the record, only the other logs show whether this one has lost the addition of voters.
+_ADVICE: Final = in_lines(
+    "keep every data directory, and compare the logs of all nodes that still have one, learners "
+    "included: `raftctl offline info --read-only --data-dir DIR`",
+    "if no log ends after this node's, by term and then by index: remove growth.json, and start "
+    "all nodes",
+    "if one does, this node could lead without its writes: leave it stopped, and start the others",
+    REPLACE,
+    "if they do not serve, follow raftctl-recover(1) without a report of this node",
+)
 
 
 class Growth(NamedTuple):
@@ -38,16 +49,7 @@ def parse_growth(data: bytes) -> Growth:
         committed = int(found.get("committed_term", 0)), int(found.get("committed_entry", 0))
         return Growth(int(found["term"]), int(found["entry"]), voters, *committed)
     except UNREADABLE as error:
-        raise CorruptionError(
-            f"{SIDE_GROWTH}.json cannot be read ({error})",
-            in_lines(
-                "try to start the node once; if its data directory then has no incomplete.json, or"
-                " the cluster has never had another node, remove growth.json",
-                "otherwise it may have lost the addition of voters, and would lead alone without"
-                " their writes: keep both files, and leave the node stopped",
-                SORT_OUT,
-            ),
-        ) from error
+        raise CorruptionError(f"{SIDE_GROWTH}.json cannot be read ({error})", _ADVICE) from error
 
 
 def save_growth(kv: KeyValueStore, growth: Growth) -> None:

@@ -155,7 +155,6 @@ def test_the_advice_on_a_damaged_side_file_leads_to_a_start(stopped, name):
     node.start()
     assert node.wait() == 9
     assert "remove" in findings()["data"]["advice"]
-    assert not (node.data_dir / "incomplete.json").exists()
     file.unlink()
     assert "has passed since: raftd --config" in findings()["stopped"]["advice"]
     assert on(node, *check).code == 0

@@ -251,14 +251,39 @@ def test_the_first_voter_is_recovered_with_a_warning_after_it_has_lost_the_growt
 
 
 @pytest.mark.long
-def test_a_damaged_record_of_a_lost_growth_is_to_be_kept():
+@pytest.mark.parametrize("has_lost", [False, True])
+def test_the_advice_on_a_damaged_growth_keeps_every_write(has_lost):
+    def end_of(node):
+        found = raftctl("offline", "info", "--read-only", "--data-dir", node.data_dir)
+        return found["last_term"], found["last_index"]
+
     with running_cluster(1, *OPTIONS) as cluster:
-        first = grow_and_lose(cluster)
-        (first.data_dir / "growth.json").write_text("")
+        first = cluster[1]
+        if has_lost:
+            grow_and_lose(cluster)
+        else:
+            cluster.join(2, 1)
+            with first.client(30.0) as client:
+                client.member_change([1, 2], addrs={2: cluster[2].address})
+                client.kv.put("k", "before")
+            for node in cluster.nodes.values():
+                node.kill()
+            with wal_files(first.data_dir / "db")[-1].open("ab") as wal:
+                wal.write(bytes(SECTOR))
+        (record := first.data_dir / "growth.json").write_text("")
         first.start()
         assert first.wait() == 9
-        assert "then has no incomplete.json" in first.log_path.read_text()
-        assert mark_of(first).exists()
+        assert "if no log ends after this node's" in first.log_path.read_text()
+        if end_of(first) == max(map(end_of, cluster.nodes.values())):
+            assert not has_lost
+            record.unlink()
+            cluster.start()
+        elif has_lost:
+            cluster.start(2, 3)
+        else:  # The kill came between the sending of an entry and its write.
+            recover(cluster, plan_recovery(cluster[2]))
+        with cluster[2].client(30.0) as client:
+            assert client.kv.get("k").value == b"before"
 
 
 def test_the_first_voter_does_not_lead_alone_after_it_has_lost_the_growth():
