@@ -419,6 +419,10 @@ class EtcdCall(Caller):
         """Log a bulk read."""
         self._service.audit.bulk_range(self.user, wanted, revision=revision)
 
+    def audit_lease(self, lease: int) -> None:
+        """Log a bulk read of a lease's keys."""
+        self._service.audit.bulk_lease(self.user, lease)
+
     def audit_watch(self, wanted: KvWatch) -> None:
         """Log the start of a watch."""
         self._service.audit.watch(self.user, wanted)

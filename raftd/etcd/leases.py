@@ -11,6 +11,7 @@ from raftd.etcd.call import EtcdCall, Steps
 from raftd.etcd.commands import lease_id
 from raftd.etcd.deletes import RemainingDeletes
 from raftd.etcd.errors import EtcdError, Status
+from raftd.etcd.keys import BULK_PAIRS
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.state_machine.kv.records import keys_of
 from raftwire.admin import Request, Response, new_key
@@ -68,6 +69,8 @@ def time_to_live(call: EtcdCall, request: pb.LeaseTimeToLiveRequest) -> None:
                         Status.RESOURCE_EXHAUSTED, f"the lease has more than {LEASE_KEYS_MAX} keys"
                     )
                 yield
+            if len(response.keys) >= BULK_PAIRS:
+                call.audit_lease(lease)
         return response
 
     def leader_answered(times: Response) -> None:

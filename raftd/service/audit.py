@@ -213,6 +213,10 @@ class AuditLog:
         """Log a read of many keys."""
         self._bulk_read(user, verb="range", **facts, **_subject_of(wanted))
 
+    def bulk_lease(self, user: User, lease: int) -> None:
+        """Log a read of the many keys of a lease."""
+        self._bulk_read(user, verb="query", state_machine="kv", lease=lease)
+
     def bulk_query(self, user: User, query: Query) -> None:
         """Log a query with a large answer, unless it has asked ``kv`` for one key."""
         machine = query.machine or self._default_machine

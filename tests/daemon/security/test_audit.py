@@ -164,14 +164,27 @@ def test_a_large_read_is_logged_although_another_request_has_its_id(cluster, con
 
 
 def test_a_large_read_of_claims_is_logged(cluster):
-    cluster.issue("curious", "--read-write")
+    cluster.issue("claimant", "--read-write")
     with cluster[1].client() as client, client.lock("big", "v" * 10_000, ttl=60):
         name = client.holder("big").key.rpartition(b"/")[0]
         wanted = KvQuery(claims={"name": name}).SerializeToString()
-        with cluster.frames("curious") as frames:
+        with cluster.frames("claimant") as frames:
             answer = frames.ask(Request(query={"data": wanted}, state_machine="kv"))
     assert answer.ByteSize() > 10_000
-    assert records(cluster, "curious", verb="query", state_machine="kv")
+    assert records(cluster, "claimant", verb="query", state_machine="kv")
+
+
+def test_a_large_read_of_a_leases_keys_is_logged(cluster):
+    cluster.issue("lister", "--read-write")
+    with posted(cluster, "lister", "lease/grant", {"ID": 4711, "TTL": 600}) as response:
+        response.read()
+    for half, expected in ("a", 0), ("b", 1):
+        puts = [kv.put(f"leased/{half}{n}", "", lease=4711) for n in range(500)]
+        with cluster.frames("lister") as frames:
+            frames.ask(propose(kv.txn([], puts)))
+        with posted(cluster, "lister", "lease/timetolive", {"ID": 4711, "keys": True}) as response:
+            response.read()
+        assert len(records(cluster, "lister", verb="query", lease=4711)) == expected
 
 
 def test_a_large_read_in_a_transaction_that_writes_is_logged(cluster):
