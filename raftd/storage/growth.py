@@ -8,19 +8,23 @@ import json
 from typing import Final, NamedTuple
 
 from raftd.storage.kvstore import UNREADABLE, CorruptionError, KeyValueStore
-from raftwire.errors import REPLACE, in_lines
+from raftwire.errors import in_lines
 
 SIDE_GROWTH: Final = "growth"
 
 # Without the record, only the other logs show whether this one has lost the addition of voters.
 _ADVICE: Final = in_lines(
-    "keep every data directory, and compare the logs of all nodes that still have one, learners "
-    "included: `raftctl offline info --read-only --data-dir DIR`",
-    "if no log ends after this node's, by term and then by index: remove growth.json, and start "
-    "all nodes",
-    "if one does, this node could lead without its writes: leave it stopped, and start the others",
-    REPLACE,
-    "if they do not serve, follow raftctl-recover(1) without a report of this node",
+    "keep every data directory; on each other node that has one, learners included, run `raftctl "
+    "offline check --read-only --data-dir DIR`, and disregard those whose database is damaged",
+    "compare the logs of the rest with this node's: `raftctl offline info --read-only --data-dir "
+    'DIR`; if their histories differ, first follow "Members with different histories" in the '
+    "manual's page on backups",
+    "if no log ends after this node's, by term and then by index: remove growth.json and start "
+    "all these nodes; should they not serve, follow raftctl-recover(1) with all their "
+    "reports, this node's included",
+    "if a log ends after this node's: leave this node stopped and start the others; once they "
+    "serve, replace it under a new id; should they not serve, follow raftctl-recover(1) with their "
+    "reports alone",
 )
 
 
