@@ -28,6 +28,7 @@ _NOTHING_TO_DO = (
     "if the disk with its data is not mounted",
     "if --data-dir is wrong",
     "if the node has run before: mount",
+    "if raftd runs with --join",
     "if you have the file",
     "if the disk has been repaired",
     "start the voters that are down",
