@@ -14,17 +14,21 @@ SIDE_GROWTH: Final = "growth"
 
 # Without the record, only the other logs show whether this one has lost the addition of voters.
 _ADVICE: Final = in_lines(
-    "keep every data directory; on each other node that has one, learners included, run `raftctl "
-    "offline check --read-only --data-dir DIR`, and disregard those whose database is damaged",
-    "compare the logs of the rest with this node's: `raftctl offline info --read-only --data-dir "
-    'DIR`; if their histories differ, first follow "Members with different histories" in the '
-    "manual's page on backups",
-    "if no log ends after this node's, by term and then by index: remove growth.json and start "
-    "all these nodes; should they not serve, follow raftctl-recover(1) with all their "
-    "reports, this node's included",
-    "if a log ends after this node's: leave this node stopped and start the others; once they "
-    "serve, replace it under a new id; should they not serve, follow raftctl-recover(1) with their "
-    "reports alone",
+    "keep every data directory; on each node that has one, learners included, run `raftctl "
+    "offline check --read-only --data-dir DIR` and `raftctl offline info --read-only --data-dir "
+    "DIR`",
+    "if the lines `holds` show different histories, or nodes were started from old copies, each "
+    "side may have writes of its own: choose one; stop and disregard the other nodes, and those "
+    "with no data",
+    "stop and disregard each node whose database is damaged (a damaged growth.json does not "
+    "count); unless an intact log is known to be as new, it may have the only copy of some "
+    "writes: save them with `raftctl offline salvage --data-dir DIR --to NEW_DIR`",
+    "if this node remains, and no remaining log ends after its own, by term and then by index: "
+    "remove growth.json and start the remaining nodes; should they not serve, follow "
+    "raftctl-recover(1) with all their reports, this node's included",
+    "otherwise leave this node stopped and start the other remaining nodes; once they serve, "
+    "replace it under a new id if it is a member; should they not serve, follow "
+    "raftctl-recover(1) with their reports alone",
 )
 
 

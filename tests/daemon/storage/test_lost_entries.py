@@ -273,7 +273,7 @@ def test_the_advice_on_a_damaged_growth_keeps_every_write(has_lost):
         (record := first.data_dir / "growth.json").write_text("")
         first.start()
         assert first.wait() == 9
-        assert "if no log ends after this node's" in first.log_path.read_text()
+        assert "no remaining log ends after its own" in first.log_path.read_text()
         if end_of(first) == max(map(end_of, cluster.nodes.values())):
             assert not has_lost
             record.unlink()
