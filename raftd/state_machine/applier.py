@@ -41,6 +41,9 @@ from raftd.storage.log_store import LogStore
 from raftwire.envelope import CONTROL, NAMED, ORIGIN_BYTES, PROPOSAL, split_named
 from raftwire.errors import MessageError
 
+SAVE_ADDED_BYTES: Final = 2 * 1024 * 1024
+"""A small command can write much: a delete of ``kv`` copies its value into the history."""
+
 SAVE_ENTRIES: Final = 512
 SAVE_BYTES: Final = 512 * 1024
 SAVE_DELETES: Final = 100
@@ -216,7 +219,12 @@ class Applier(ReplicatedState):
             outcome, result, first = self._apply_keyed(hosted, key, command)
         else:
             outcome, result = hosted.run(hosted.apply, command)
-        if hosted.context.deletes > SAVE_DELETES or hosted.context.wants_save:
+        buffer = hosted.context
+        if (
+            buffer.deletes > SAVE_DELETES
+            or buffer.added_bytes > SAVE_ADDED_BYTES
+            or buffer.wants_save
+        ):
             self.due = True
         if hosted.digested is not None and outcome is _APPLIED:
             digested = hosted.digested(hosted.context, result, first is not None)

@@ -124,6 +124,8 @@ class WriteBuffer(Records):
         self.index_older_than = clock.index_older_than
         #: Keys and ranges deleted since the last `flush`.
         self.deletes = 0
+        #: Bytes of the values since then; a key that is set again counts with its first one.
+        self.added_bytes = 0
         #: Set by a machine whose next start should find the changes so far, even after a crash.
         self.wants_save = False
         # The undo log: for each write since `begin`, its key and the previous unsaved value.
@@ -201,6 +203,8 @@ class WriteBuffer(Records):
             _require_bytes(key, value)
         before = self.unsaved.get(key, _ABSENT)
         self._undo.append((key, before))
+        if before is _ABSENT:
+            self.added_bytes += len(value)
         if self._order:
             self._add_to_order(key)
         self.unsaved[key] = value
@@ -262,7 +266,7 @@ class WriteBuffer(Records):
 
     def flush(self, batch: Batch) -> None:
         """Put all changes into ``batch``: ranges first, because any put inside one came later."""
-        self.deletes, self.wants_save = 0, False
+        self.deletes, self.added_bytes, self.wants_save = 0, 0, False
         for start, end in self._ranges:
             batch.delete_range(self._family, self._prefix + start, self._prefix + end)
         super().flush(batch)
@@ -291,6 +295,8 @@ class TrustedWriteBuffer(WriteBuffer):
         """Set ``key`` to ``value``."""
         if self._order:
             self._add_to_order(key)
+        if key not in self.unsaved:
+            self.added_bytes += len(value)
         self.unsaved[key] = value
         self._undo.append((key, None))
 
