@@ -8,6 +8,7 @@ from typing import Any, Literal, Protocol
 from raft import RawNode
 from raft.eraftpb import ConfState, Message
 from raftd.config.daemon_config import DaemonConfig
+from raftd.consensus.append_window import AppendWindow
 from raftd.consensus.throttle import Throttle
 from raftd.consensus.validate import Reason
 from raftd.telemetry.logger import Log
@@ -118,6 +119,7 @@ class NodeContext:
         self.id: int = self.raft.id
         self.counters = Counters()
         self.throttle = Throttle(self.raw, self.loop.time)
+        self.append_window = AppendWindow(self.raw)
         self.refusals: Counter[Reason] = Counter()  # Messages of peers that were refused.
         self.failed = False
         self.failure = ""  # Its text, if an error has stopped the node.

@@ -10,6 +10,7 @@ from raft import DropReason, ProposalDropped
 from raft.eraftpb import Entry
 from raftd.consensus.context import NodeContext
 from raftd.consensus.pending import (
+    HOLD_ELECTIONS,
     CallbackClient,
     Client,
 )
@@ -86,22 +87,40 @@ class ForwardedProposals:
     def __init__(self, context: NodeContext, guard: Guard) -> None:
         self._context, self._guard = context, guard
         self._id, self._raft = context.id, context.raft
-        self.frames: deque[tuple[int, list[Entry]]] = deque()
+        # Each with the time of its arrival, and its sender.
+        self.frames: deque[tuple[float, int, list[Entry]]] = deque()
         # Whether a follower's own check of the default machine's commands is not enough.
         self.may_misjudge: Callable[[int], bool] = lambda peer_id: False
 
     def receive(self, peer_id: int, forward: Forward) -> None:
         """Take proposals that a follower forwards."""
         if entries := forward.entries[:]:
-            self.frames.append((peer_id, entries))
+            self.frames.append((self._context.loop.time(), peer_id, entries))
             self._context.schedule()
 
     def turn(self) -> None:
         """Append or refuse the proposals that have arrived since the last turn."""
         while self.frames:
-            self._take_forward(*self.frames.popleft())
+            _, peer_id, entries = self.frames.popleft()
+            self._take_forward(peer_id, entries)
 
-    def _take_forward(self, peer_id: int, entries: list[Entry]) -> None:
+    def take(self, count: int) -> None:
+        """Append or refuse the ``count`` oldest proposals."""
+        while self.frames and count > 0:
+            arrived, peer_id, entries = self.frames.popleft()
+            if len(entries) > count:
+                self.frames.appendleft((arrived, peer_id, entries[count:]))
+            self._take_forward(peer_id, entries[:count])
+            count -= len(entries)
+
+    def expire(self, now: float) -> None:
+        """Refuse those that have waited for the append window as long as a proposal is held."""
+        oldest = now - HOLD_ELECTIONS * self._context.config.election_timeout
+        while self.frames and self.frames[0][0] < oldest:
+            _, peer_id, entries = self.frames.popleft()
+            self._take_forward(peer_id, entries, is_late=True)
+
+    def _take_forward(self, peer_id: int, entries: list[Entry], *, is_late: bool = False) -> None:
         """Append the proposals of one frame; refuse those that this node may not append."""
         meant, limit = entries[0].term, self._context.config.max_entry_bytes
         checked = (NAMED, PROPOSAL) if self.may_misjudge(peer_id) else (NAMED,)
@@ -125,6 +144,9 @@ class ForwardedProposals:
             words = f"node {self._id} does not lead in the term the proposal was meant for"
             contexts = [context for context, _ in good]
             self._refuse_forward(peer_id, meant, contexts, AdminError(Code.NOT_LEADER, words))
+        elif is_late:
+            contexts = [context for context, _ in good]
+            self._refuse_forward(peer_id, meant, contexts, self._context.append_window.refusal())
         elif (
             self._guard.refusal is None
             or raft.lead_transferee

@@ -553,6 +553,8 @@ class RaftLoop(NodeContext):
         # Applying may let the core end a joint change, or campaign.
         if lag or raft.appends_due or raft.msgs:
             self.schedule()
+        if self.append_window.size:
+            self.proposals.resume()
         self.owner.entries_applied()
         if raft.prs.config_index != self._config_index:
             self._note_conf_state()
@@ -600,8 +602,7 @@ class RaftLoop(NodeContext):
         self._guard(lambda: self._durable(mark, seconds))
         if (self._driver.unsynced or self._unheard) and not self._flushing:
             self._guard(self._flush)
-        if self.proposals.forwarded.frames or self.proposals.waiting.held:
-            self.schedule()
+        self.proposals.resume()
 
     def _durable(self, mark: int, seconds: float) -> None:
         self.flush_times.add(seconds)

@@ -174,8 +174,12 @@ class PendingProposals:
         """Return whether a proposal may still wait for a leader."""
         return now < proposal.deadline and now < proposal.started + self._hold_seconds
 
-    def take_held(self) -> list[Proposal]:
-        """Remove and return all held proposals, oldest first."""
+    def take_held(self, count: int = 0) -> list[Proposal]:
+        """Remove and return the held proposals, oldest first; ``count``: only so many."""
+        if count and count < len(self.held):
+            taken = [self.held.popleft() for _ in range(count)]
+            self.held_bytes -= sum(len(proposal.data) for proposal in taken)
+            return taken
         taken = list(self.held)
         self.held.clear()
         self.held_bytes = 0

@@ -79,7 +79,7 @@ class Proposals(AdmittedRequests):
     def __init__(self, context: NodeContext, cluster: ClusterView) -> None:
         super().__init__("proposals", context, cluster)
         self._frees_space, self._schedule = context.owner.frees_space, context.schedule
-        self._throttle = context.throttle
+        self._throttle, self._append_window = context.throttle, context.append_window
         # Why this node refuses proposals whenever it leads; None: it takes them. A follower passes
         # its clients' proposals to the leader whatever its own disk is like.
         self.refusal: AdminError | None = None
@@ -304,9 +304,30 @@ class Proposals(AdmittedRequests):
 
     def turn(self) -> None:
         """Append or forward the proposals that have arrived since the last turn."""
+        if self._append_window.size and self._stays_leader:
+            self._turn_within(self._append_window.available())
+            return
         self.forwarded.turn()
         if self.waiting.held:
             self._send_proposals()
+
+    def _turn_within(self, count: int) -> None:
+        """As leader, append about ``count`` proposals; forwarded ones and its own get half each."""
+        self.forwarded.expire(self._loop.time())
+        if not count:
+            return
+        if self.forwarded.frames and self.waiting.held:
+            count = (count + 1) // 2
+        self.forwarded.take(count)
+        if self.waiting.held:
+            self._send_proposals(count)
+        if self._cluster.quorum_linked and self._append_window.available():
+            self.resume()  # Some were refused, so no applied entry may wake the others.
+
+    def resume(self) -> None:
+        """Schedule a turn if proposals wait to be appended or forwarded."""
+        if self.forwarded.frames or self.waiting.held:
+            self._schedule()
 
     def update_window(self) -> None:
         """Update the limit for proposals that wait."""
@@ -351,15 +372,15 @@ class Proposals(AdmittedRequests):
             fail(error)
         return refusal is None
 
-    def _send_proposals(self) -> None:
-        """Append or forward the held proposals, if there is a leader."""
+    def _send_proposals(self, count: int = 0) -> None:
+        """Append or forward the held proposals, if there is a leader; ``count``: only so many."""
         leader_id = self._raft.leader_id
         if not leader_id:
             return
         if leader_id == self._id:
             # Without a majority the outcome would only become unknown.
             if self._cluster.quorum_linked and not self._raft.lead_transferee:
-                proposals = self.waiting.take_held()
+                proposals = self.waiting.take_held(count)
                 if min(map(_SEQUENCE, proposals)) <= self._outdated:
                     proposals = self._still_allowed(proposals)
                 if self._has_conditions:
@@ -531,7 +552,11 @@ class Proposals(AdmittedRequests):
             self._has_conditions = False  # No proposal is held after its deadline.
         if expired:
             timeout = max(proposal.deadline - proposal.started for proposal in expired)
-            refusal = self._cluster.expired_error(timeout, now)
+            window = self._append_window
+            if window.size and self._stays_leader and self._cluster.quorum_linked:
+                refusal = window.refusal()
+            else:
+                refusal = self._cluster.expired_error(timeout, now)
             self._end(expired, refusal, self._cluster.unknown_error())
 
     def leave(self) -> None:

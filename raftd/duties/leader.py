@@ -138,7 +138,9 @@ class LeaderDuties:
                 applied(found)
 
         data, proposals = command.SerializeToString(), self._node.proposals
-        if proposals.propose_control(CallbackClient(done), 0, data, _TIMEOUT_SECONDS) is None:
+        first = kind == "make_room"  # Deletes that are applied after it copy no values.
+        client = CallbackClient(done)
+        if proposals.propose_control(client, 0, data, _TIMEOUT_SECONDS, first=first) is None:
             self._in_flight.add(kind)
 
     def _interval(self) -> float:

@@ -68,6 +68,7 @@ class Quota:
         self._measure_at = written + max(left // 8, MIB // 4)
         self._update_alarm(backlog)
         self._node.throttle.adapt(self.free - backlog, config.min_free_disk)
+        self._node.append_window.adapt(self.free - backlog, self.used, config.min_free_disk)
         low = self.free < config.min_free_disk / _LOW_SPACE or (
             config.quota and self.used > config.quota * _LOW_SPACE
         )
@@ -118,6 +119,7 @@ class Quota:
         if self.error is None:
             self._node.log.error("disk full", reason=reason)
             self._freed_at = -1  # The spared log goes too, even if nothing has been written.
+            self._node.proposals.check_again()  # Some may wait for the append window.
         self.error = AdminError(Code.QUOTA, reason, hint=hint, details=details)
         # Refuse immediately, instead of waiting for the next check of `Conditions`.
         self._node.proposals.refusal = self.error

@@ -1,5 +1,6 @@
 """Compactions fit into the default --min-free-disk, so a disk that fills up has a way out."""
 
+import asyncio
 import os
 import random
 import re
@@ -15,10 +16,10 @@ from raftd.storage.data_dir import INITIALIZING
 from raftd.storage.kvstore import ColumnFamily
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_space import had_small_compactions
-from raftwire import AdminError
+from raftwire import AdminError, AsyncClient
 from raftwire.errors import Code
 from raftwire.limits import KIB, MIB
-from tests.daemon.storage.test_disks import small_disk
+from tests.daemon.storage.test_disks import fill, small_disk
 from tests.harness.processes import Cluster, wait_for
 
 VALUE = os.urandom(256 * KIB)
@@ -197,4 +198,44 @@ def test_deletes_free_a_disk_that_the_node_has_filled():
                 client.kv.delete(key)
             wait_for("free space", lambda: shutil.disk_usage(node.data_dir).free > 200 * MIB, 120)
             assert all(client.kv.get(key).value == VALUE for key in keys[1::2])
+        assert "No space left" not in rocksdb_log(node.data_dir)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("in_flight", [1, 200])
+@pytest.mark.parametrize("kind", ["delete", "put"])
+def test_small_commands_that_remove_large_values_do_not_fill_the_disk(kind, in_flight):
+    keys = [random.Random(n).randbytes(8) for n in range(200)]
+
+    async def remove(client, rest):
+        for key in rest:
+            try:
+                await (client.kv.delete(key) if kind == "delete" else client.kv.put(key, ""))
+            except AdminError as error:
+                if (kind, error.code) != ("put", Code.QUOTA):
+                    raise
+
+    async def remove_all():
+        async with AsyncClient(node.socket, timeout=60) as client:
+            rest = iter(keys)
+            await asyncio.gather(*(remove(client, rest) for _ in range(in_flight)))
+
+    with Cluster(1) as cluster, small_disk(node := cluster[1], 1000):
+        cluster.start()
+        with node.client(timeout=60) as client:
+            for key in keys:
+                client.kv.put(key, os.urandom(1000 * KIB))
+            # An alarm drops the log and the history, which would otherwise free space later.
+            filler = fill(node, 60 * MIB)
+            wait_for("the rewrite", lambda: client.status().storage.bytes < 210 * MIB, 120)
+            wait_for("the end of the alarm", lambda: not client.status().health.reasons)
+            filler.unlink()
+            # The end of another alarm shows that the node has measured the remaining 100 MiB.
+            fill(node, 55 * MIB)
+            wait_for("an alarm", lambda: client.status().health.reasons)
+            os.truncate(filler, filler.stat().st_size - 45 * MIB)
+            wait_for("its end", lambda: not client.status().health.reasons)
+            client.kv.put("deletes copy values again", "after a put")
+            asyncio.run(remove_all())
+            client.kv.delete("none")
         assert "No space left" not in rocksdb_log(node.data_dir)

@@ -286,3 +286,20 @@ class Idle(Mechanism):
 
     def _resume(self):
         self.run.quiet = False
+
+
+class LittleSpace(Mechanism):
+    """Disks are nearly full, so a leader appends few entries at a time, until it restarts."""
+
+    def before_storm(self):
+        self.strike()
+
+    def strike(self):
+        size = self.rng.choice((0, 1, 1, 2, 4))  # Below the minimum, since the clients are few.
+        self.run.tell(f"append windows of {size}")
+        for node in self.running():
+            window = node.engine.append_window
+            window.size, window.adapt = size, lambda *_: None
+
+    def is_in_force(self):
+        return any(node.engine.append_window.size for node in self.running())

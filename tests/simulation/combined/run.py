@@ -45,6 +45,7 @@ _CLASSES = {
     "old_version": ordinary.OldVersion,
     "one_voter": ordinary.OneVoter,
     "idle": ordinary.Idle,
+    "little_space": ordinary.LittleSpace,
 }
 
 _MEETING_MS = 2000.0

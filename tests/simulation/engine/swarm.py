@@ -244,6 +244,7 @@ MECHANISMS = (
     "old_version",
     "one_voter",
     "idle",
+    "little_space",
 )
 """All that a run of `tests.simulation.combined` can switch on."""
 
@@ -259,7 +260,7 @@ PRESETS = {
 
 def _draw_combined(rng: random.Random, fixed: dict[str, Any]) -> Settings:
     settings, share = _draw_for_operator(rng), rng.choice((0.25, 0.4, 0.7))
-    some = [name for name in MECHANISMS if rng.random() < share + 0.3 * (name == "operator")]
+    some = [name for name in MECHANISMS[:-1] if rng.random() < share + 0.3 * (name == "operator")]
     on = fixed.get("mechanisms") or PRESETS[fixed["profile"]] or tuple(some) or ("restarts",)
     if "one_voter" in on:
         settings.voters = 1
@@ -269,6 +270,9 @@ def _draw_combined(rng: random.Random, fixed: dict[str, Any]) -> Settings:
         settings.holds_version = int("old_version" in on)
     settings.mechanisms, settings.lease_reads = tuple(on), "read_leases" in on
     settings.clients, settings.think_ms = rng.choice((1, 2)), rng.choice((60.0, 300.0))
+    # Drawn last, so that the seeds in tests keep their other settings.
+    if fixed["profile"] == "combined" and rng.random() < share / 2:
+        settings.mechanisms += MECHANISMS[-1:]
     return replace(settings, keys=2, **fixed)
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from raft import ReadState
 from raftd.consensus.admission import Admission
+from raftd.consensus.append_window import AppendWindow
 from raftd.consensus.cluster_view import ClusterView
 from raftd.consensus.context import Counters, NodeContext
 from raftd.consensus.pending import Query
@@ -62,6 +63,7 @@ class SimulatedCluster:
             closing=False,
             owner=SimpleNamespace(frees_space=lambda data, machine: False),
         )
+        engine.append_window = AppendWindow(engine.raw)
         engine.throttle = Throttle(engine.raw, engine.loop.time)
         no_leader = AdminError(Code.NO_LEADER, "there is no leader")
         view = SimpleNamespace(

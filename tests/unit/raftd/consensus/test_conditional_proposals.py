@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftd.consensus.append_window import AppendWindow
 from raftd.consensus.context import Counters
 from raftd.consensus.pending import CallbackClient
 from raftd.consensus.proposals import Proposals
@@ -17,6 +18,7 @@ class Leader:
     def __init__(self):
         self.log, self.sent, self.results = [b"old"] * 9, [], []
         self.raft = SimpleNamespace(
+            id=1,
             term=2,
             leader_id=1,
             lead_transferee=0,
@@ -47,6 +49,8 @@ class Leader:
             owner=SimpleNamespace(frees_space=lambda data, machine: data == b"delete"),
         )
         context.throttle = Throttle(context.raw, context.loop.time)
+        context.append_window = self.window = AppendWindow(SimpleNamespace(raft=self.raft))
+        self.context = context
         self.proposals = Proposals(
             context, SimpleNamespace(outside=False, outvoted_at=0, quorum_linked=True)
         )

@@ -1,0 +1,52 @@
+"""A leader with little free space appends only a few entries at a time."""
+
+import pytest
+
+from raftd.consensus.append_window import AppendWindow
+from raftwire.envelope import PROPOSAL, pack_origin
+from raftwire.errors import Code
+from raftwire.limits import MIB
+from raftwire.proto.peer_pb2 import Forward
+from tests.unit.raftd.consensus.test_conditional_proposals import Leader
+
+
+@pytest.mark.parametrize(
+    ("free", "used", "reserve", "size"),
+    [(10, 1, 64, 4), (224, 100, 64, 10), (224, 30, 64, 0), (3000, 9000, 64, 0), (10, 100, 0, 0)],
+)
+def test_the_size_follows_the_free_space(free, used, reserve, size):
+    window = AppendWindow(None)
+    window.adapt(free * MIB, used * MIB, reserve * MIB)
+    assert window.size == size
+
+
+@pytest.fixture
+def leader():
+    """Return a leader with a window of four, and six proposals of its own and of a follower."""
+    made, forward = Leader(), Forward()
+    made.window.size, made.raft.raft_log.applied = 4, len(made.log)
+    for n in range(6):
+        made.propose(b"a%d" % n)
+        forward.entries.add(term=2, context=pack_origin(PROPOSAL, 2, 7, n + 1), data=b"b%d" % n)
+    made.proposals.forwarded.receive(2, forward)
+    return made
+
+
+def test_both_kinds_share_the_window_and_keep_their_order(leader):
+    for expected in b"b0 b1 a0 a1", b"b2 b3 a2 a3", b"b4 b5 a4 a5":
+        leader.proposals.turn()
+        leader.proposals.turn()
+        assert leader.log[leader.raft.raft_log.applied :] == expected.split()
+        leader.raft.raft_log.applied = len(leader.log)
+    assert leader.proposals.waiting.held_bytes == 0
+
+
+def test_those_that_wait_too_long_are_refused_as_not_applied(leader):
+    leader.proposals.turn()
+    leader.context.loop.time = lambda: 5.0
+    leader.proposals._cluster.unknown_error = lambda: None
+    leader.proposals.expire(5.0)
+    leader.proposals.turn()
+    assert leader.refusals() == [Code.OVERLOADED] * 4
+    (refused,) = (frame.forward_refused for frame in leader.sent)
+    assert (refused.code, refused.sequences) == (Code.OVERLOADED, [3, 4, 5, 6])
