@@ -109,7 +109,8 @@ class SnapshotMaker:
         # Bytes of the last attempt, if it has failed, and of the database before it.
         self._written = self._used = 0
         self._make_after = 0.0
-        self._failure: Failure | None = None  # It holds until then.
+        self._failure: Failure | None = None  # It holds until then, in the term below.
+        self._failed_in = 0
         self._has_lost_file = False  # Since the last one was made.
         self._replacement = ""  # The id of the last one, if it was made after such a loss.
         # The index and the total bytes written at the last snapshot.
@@ -321,10 +322,14 @@ class SnapshotMaker:
 
     def _pause(self, failure: Failure) -> None:
         self._failure, self._make_after = failure, self._node.loop.time() + RETRY_SECONDS
+        self._failed_in = self._node.raft.term
 
     def ask(self) -> Failure | None:
         """Start a snapshot for a member; or return why an attempt has just failed."""
-        if self._failure is not None and self._node.loop.time() < self._make_after:
+        node = self._node
+        # In a new term it may lead just for this snapshot, and is not asked again for minutes.
+        is_recent = node.loop.time() < self._make_after and node.raft.term == self._failed_in
+        if self._failure is not None and is_recent:
             return self._failure
         self.make()
         return None

@@ -12,7 +12,7 @@ from raft.eraftpb import Entry, Message, MsgSnapshot, Snapshot
 from raftd.consensus.flush import SETTLE_BYTES, Threads
 from raftd.consensus.persist import Replica
 from raftd.snapshot.files import SnapshotManifest, SnapshotStore
-from raftd.snapshot.make import SnapshotMaker
+from raftd.snapshot.make import Failure, SnapshotMaker
 from raftd.snapshot.receive import Receiver
 from raftd.storage import keys
 from raftd.storage.kvstore import ColumnFamily
@@ -218,6 +218,17 @@ def test_an_attempt_that_has_filled_the_disk_is_not_repeated_without_more_space(
     with pytest.raises(AdminError, match="must stay free"):
         asyncio.run(maker.fresh())
     assert len(attempts) == 3, "a command always gets an attempt"
+
+
+def test_a_leader_tries_again_in_a_new_term_although_it_has_just_failed(tmp_path):
+    node = Mock()
+    node.loop.time.return_value, node.raft.term = 0, 3
+    maker = SnapshotMaker(node, Mock(), SnapshotStore(tmp_path), Mock())
+    maker.make = Mock()
+    maker._pause(failure := Failure("no space", "free some"))
+    assert (maker.ask(), maker.make.call_count) == (failure, 0)
+    node.raft.term = 5
+    assert (maker.ask(), maker.make.call_count) == (None, 1)
 
 
 def test_the_last_snapshot_does_not_count_once_the_data_has_shrunk(tmp_path):
