@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable, Container
 from functools import partial
 from struct import Struct
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from raft import DropReason, ProposalDropped
 from raft.eraftpb import Entry
@@ -81,44 +81,65 @@ class Guard(Protocol):
         """Return whether `refusal` holds for a command."""
 
 
+class _Frame(NamedTuple):
+    """Forwarded proposals that are neither appended nor refused yet."""
+
+    arrived: float
+    peer_id: int
+    entries: list[Entry]
+    size: int  # The bytes of the whole frame; 0 if there was no append window to wait for.
+
+
 class ForwardedProposals:
     """The proposals that followers forward to this node."""
 
     def __init__(self, context: NodeContext, guard: Guard) -> None:
         self._context, self._guard = context, guard
         self._id, self._raft = context.id, context.raft
-        # Each with the time of its arrival, and its sender.
-        self.frames: deque[tuple[float, int, list[Entry]]] = deque()
+        self.frames: deque[_Frame] = deque()
+        self._bytes = 0  # The sum of their sizes.
         # Whether a follower's own check of the default machine's commands is not enough.
         self.may_misjudge: Callable[[int], bool] = lambda peer_id: False
 
     def receive(self, peer_id: int, forward: Forward) -> None:
         """Take proposals that a follower forwards."""
         if entries := forward.entries[:]:
-            self.frames.append((self._context.loop.time(), peer_id, entries))
-            self._context.schedule()
+            context = self._context
+            size = forward.ByteSize() if context.append_window.size else 0
+            self.frames.append(_Frame(context.loop.time(), peer_id, entries, size))
+            self._bytes += size
+            context.schedule()
 
     def turn(self) -> None:
         """Append or refuse the proposals that have arrived since the last turn."""
         while self.frames:
-            _, peer_id, entries = self.frames.popleft()
-            self._take_forward(peer_id, entries)
+            self._take_forward(*self._pop())
 
     def take(self, count: int) -> None:
         """Append or refuse the ``count`` oldest proposals."""
         while self.frames and count > 0:
-            arrived, peer_id, entries = self.frames.popleft()
-            if len(entries) > count:
-                self.frames.appendleft((arrived, peer_id, entries[count:]))
-            self._take_forward(peer_id, entries[:count])
-            count -= len(entries)
+            frame = self.frames[0]
+            if len(frame.entries) > count:
+                self.frames[0] = frame._replace(entries=frame.entries[count:])
+            else:
+                self._pop()
+            self._take_forward(frame.peer_id, frame.entries[:count])
+            count -= len(frame.entries)
 
     def expire(self, now: float) -> None:
-        """Refuse those that have waited for the append window as long as a proposal is held."""
-        oldest = now - HOLD_ELECTIONS * self._context.config.election_timeout
-        while self.frames and self.frames[0][0] < oldest:
-            _, peer_id, entries = self.frames.popleft()
-            self._take_forward(peer_id, entries, is_late=True)
+        """Refuse the oldest that wait for the append window, by the limits of held proposals."""
+        config = self._context.config
+        oldest = now - HOLD_ELECTIONS * config.election_timeout
+        while self.frames and (
+            self.frames[0].arrived < oldest
+            or self._bytes - self.frames[0].size > config.max_pending_bytes
+        ):
+            self._take_forward(*self._pop(), is_late=True)
+
+    def _pop(self) -> tuple[int, list[Entry]]:
+        _, peer_id, entries, size = self.frames.popleft()
+        self._bytes -= size
+        return peer_id, entries
 
     def _take_forward(self, peer_id: int, entries: list[Entry], *, is_late: bool = False) -> None:
         """Append the proposals of one frame; refuse those that this node may not append."""

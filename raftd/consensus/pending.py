@@ -9,7 +9,8 @@ term that has not been applied never will be, and can be proposed again.
 import asyncio
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol
@@ -184,6 +185,17 @@ class PendingProposals:
         self.held.clear()
         self.held_bytes = 0
         return taken
+
+    @contextmanager
+    def set_aside(self) -> Iterator[None]:
+        """Hide the held proposals for a while; afterwards they come before any new ones."""
+        earlier, earlier_bytes = self.held, self.held_bytes
+        self.held, self.held_bytes = deque(), 0
+        try:
+            yield
+        finally:
+            earlier.extend(self.held)
+            self.held, self.held_bytes = earlier, earlier_bytes + self.held_bytes
 
     def give_back(self, proposals: list[Proposal]) -> None:
         """Hold proposals again that no leader has received; they come first, in order."""

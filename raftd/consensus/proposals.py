@@ -324,6 +324,19 @@ class Proposals(AdmittedRequests):
         if self._cluster.quorum_linked and self._append_window.available():
             self.resume()  # Some were refused, so no applied entry may wake the others.
 
+    def append_ahead(self, propose: Callable[[], None]) -> None:
+        """As leader, append the proposals that ``propose`` makes at once, or refuse them.
+
+        They overtake all that wait, and the append window does not hold them back.
+        """
+        with self.waiting.set_aside():
+            propose()
+            if self.waiting.held and self._stays_leader:
+                self._send_proposals()
+            if refused := self.waiting.take_held():
+                words = "the leader cannot append entries now"
+                self._fail(refused, AdminError(Code.NO_LEADER, words))
+
     def resume(self) -> None:
         """Schedule a turn if proposals wait to be appended or forwarded."""
         if self.forwarded.frames or self.waiting.held:

@@ -280,31 +280,23 @@ class LeaseKeeper:
         An end names only the id of its lease, so no revocation of that id may get before it: the
         id could be granted again in between.
         """
-        if not self._queue or self._queue[0][0] > now or not self._append_proposals():
+        if not self._queue or self._queue[0][0] > now:
             return
-        self._propose_ends(now)
-        if not self._append_proposals():
-            # Proposals that followers forward would get before those that are still held.
-            error = AdminError(Code.NO_LEADER, "the leader cannot append entries now")
-            for proposal in self._node.proposals.waiting.take_held():
-                proposal.client.request_failed(proposal.request_id, error)
-
-    def _append_proposals(self) -> bool:
-        """Append the proposals that wait for the next turn; return whether none is left."""
         node = self._node
         try:
-            node.call(node.proposals.turn)
+            node.call(lambda: node.proposals.append_ahead(lambda: self._propose_ends(now)))
         except Exception as error:
             node.fail(error)
-        return not (node.failed or node.proposals.held)
 
     def _propose_ends(self, now: float) -> None:
         """Propose the end of leases that are due, as many as may be in flight."""
+        # Half of an append window, or many ends would keep the clients out.
+        most = math.ceil(self._node.append_window.size / 2) or ENDS_IN_FLIGHT_MAX
         # Most often the first lease of the queue was renewed, and the log need not be read.
         revoked = cache(partial(unapplied_revocations, self._node, self._applier))
         for _ in range(_STEPS_MAX):
             queue = self._queue
-            if not queue or queue[0][0] > now or self._ends_in_flight >= ENDS_IN_FLIGHT_MAX:
+            if not queue or queue[0][0] > now or self._ends_in_flight >= most:
                 return
             lease = queue[0][1]
             end = self._ends.get(lease)

@@ -16,6 +16,7 @@ from tests.simulation.campaign import SUITE_START, run_some
 from tests.simulation.combined.hosts import cut_power
 from tests.simulation.combined.node import ELECTION_TICKS
 from tests.simulation.combined.run import CombinedRun
+from tests.simulation.engine.port import LEASE_MS
 from tests.simulation.engine.swarm import MECHANISMS, draw
 from tests.simulation.operating.commands import ask
 
@@ -662,3 +663,36 @@ def test_a_wrong_voter_and_its_copy_do_not_outvote_the_member_that_they_remove(c
     sound.conditions.heard(1, wrong.conditions.own(2))
     assert not sound.wrong_since()
     assert not sound.witnesses.standing.outvoted_at
+
+
+# -- A nearly full disk ----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("writes_at", [1, 2])
+def test_leases_end_while_writes_wait_for_the_append_window(cluster, writes_at):
+    run, writes = cluster(), []
+    run._renew = lambda client, lease: None  # Their holders have died.
+    leader = run.world.nodes[1]
+    leases = leader.applier.lease_holder.leases
+
+    def invoke(node_id, kind, key, value):
+        data = run.world.encode_op(kind, key, value, b"")
+        run.world.invoke(op := Op(key, kind, key, value, b"", 0, data), node_id)
+        return op
+
+    def write_until(milliseconds, condition):
+        end = run.now + milliseconds
+        while run.now < end and not condition():
+            for _ in range(12 - sum(not op.returned for op in writes)):
+                writes.append(invoke(writes_at, "put", b"k%d" % len(writes), b"v"))
+            run.wait(2.0)
+        return condition()
+
+    for lease in range(1, 21):
+        invoke(1, "grant", b"%d" % lease, b"1")
+    assert run.wait(LEASE_MS / 2, lambda: len(leases) == 20)
+    leader.fix_append_window(2)
+    assert write_until(2 * LEASE_MS, lambda: len(leases) < 20)
+    before = len(writes)
+    assert write_until(1000.0, lambda: not leases)
+    assert len(writes) - before >= 10, "the ends leave a share of the window to the clients"

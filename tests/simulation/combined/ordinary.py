@@ -298,8 +298,7 @@ class LittleSpace(Mechanism):
         size = self.rng.choice((0, 1, 1, 2, 4))  # Below the minimum, since the clients are few.
         self.run.tell(f"append windows of {size}")
         for node in self.running():
-            window = node.engine.append_window
-            window.size, window.adapt = size, lambda *_: None
+            node.fix_append_window(size)
 
     def is_in_force(self):
         return any(node.engine.append_window.size for node in self.running())

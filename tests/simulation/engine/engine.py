@@ -366,6 +366,8 @@ class EngineNode(DaemonNode, Wiring):
                 environment=environment,
             )
         self.engine = self.consensus
+        if settings.append_window:
+            self.fix_append_window(settings.append_window)
         self.planned.count = world.checker.count
         self.service = Service(self, self._log)
         self.service.rounds = FreeRounds(self.loop)
@@ -387,6 +389,11 @@ class EngineNode(DaemonNode, Wiring):
 
     def adjust(self, config: Any) -> None:
         """Change the settings of this start."""
+
+    def fix_append_window(self, size: int) -> None:
+        """Give the append window this size until the next start, whatever the free space is."""
+        window = cast("Any", self.engine.append_window)
+        window.size, window.adapt = size, lambda *_: None
 
     def _note_rollback_campaigns(self) -> None:
         """Tell the checker of the campaigns that an abort starts, which need C_old only."""

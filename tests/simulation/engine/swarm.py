@@ -92,6 +92,8 @@ class Settings:
     """The share of values of 4 KiB."""
     leases: bool = False
     quota: int = 0
+    append_window: int = 0
+    """The entries that a leader has in flight, as on a nearly full disk; 0: no limit."""
     holds_version: int = 0
     """The node that keeps the cluster version at 1 until it is restarted; 0: none does."""
     fills: bool = False
@@ -377,6 +379,7 @@ def draw(seed: int, steps: int = 2000, **fixed: Any) -> Settings:
     # The daemon has no links that work one way only.
     s.deaf = s.check_quorum and fixed.get("mode", s.mode) == "core" and chance() < 0.5
     s.holds_version = rng.choice((0, 0, 1, 2))
+    s.append_window = rng.choice((0, 0, 0, 0, 1, 2, 4))
     for name, value in fixed.items():
         if name == "more_faults":
             settings.faults = {**settings.faults, **value}

@@ -4,7 +4,7 @@ import pytest
 
 from raftd.consensus.append_window import AppendWindow
 from raftwire.envelope import PROPOSAL, pack_origin
-from raftwire.errors import Code
+from raftwire.errors import AdminError, Code
 from raftwire.limits import MIB
 from raftwire.proto.peer_pb2 import Forward
 from tests.unit.raftd.consensus.test_conditional_proposals import Leader
@@ -44,9 +44,39 @@ def test_both_kinds_share_the_window_and_keep_their_order(leader):
 def test_those_that_wait_too_long_are_refused_as_not_applied(leader):
     leader.proposals.turn()
     leader.context.loop.time = lambda: 5.0
-    leader.proposals._cluster.unknown_error = lambda: None
+    leader.proposals._cluster.unknown_error = lambda: AdminError(Code.TIMEOUT_UNKNOWN, "")
     leader.proposals.expire(5.0)
     leader.proposals.turn()
     assert leader.refusals() == [Code.OVERLOADED] * 4
-    (refused,) = (frame.forward_refused for frame in leader.sent)
+    (refused,) = (frame.refused for frame in leader.sent)
     assert (refused.code, refused.sequences) == (Code.OVERLOADED, [3, 4, 5, 6])
+
+
+def test_an_end_of_a_lease_overtakes_both_kinds_and_a_full_window(leader):
+    leader.proposals.turn()
+    leader.proposals.append_ahead(lambda: leader.propose(b"end"))
+    leader.raft.raft_log.applied = len(leader.log)
+    leader.proposals.turn()
+    assert leader.log[9:] == b"b0 b1 a0 a1 end b2 b3 a2 a3".split()
+    assert leader.proposals.waiting.held_bytes == len(b"a4a5")
+
+
+def test_an_end_that_cannot_be_appended_is_refused_and_the_others_stay(leader):
+    leader.raft.lead_transferee = 2
+    leader.proposals.append_ahead(lambda: leader.propose(b"end"))
+    assert leader.refusals() == [Code.NO_LEADER]
+    assert (leader.log[9:], leader.proposals.held) == ([], 6)
+
+
+def test_forwarded_proposals_wait_only_up_to_the_limit_of_bytes(leader):
+    for sequence in range(7, 37):
+        forward = Forward()
+        forward.entries.add(term=2, context=pack_origin(PROPOSAL, 2, 7, sequence), data=bytes(100))
+        leader.proposals.forwarded.receive(2, forward)
+    leader.raft.raft_log.applied -= 4
+    leader.proposals.turn()
+    kept = len(leader.proposals.forwarded.frames)
+    assert kept == leader.context.config.max_pending_bytes // forward.ByteSize() + 1
+    refused = [frame.refused for frame in leader.sent]
+    assert {each.code for each in refused} == {Code.OVERLOADED}
+    assert [n for each in refused for n in each.sequences] == list(range(1, 37 - kept))

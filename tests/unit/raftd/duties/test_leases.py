@@ -6,6 +6,7 @@ from itertools import pairwise
 import pytest
 
 from raft.eraftpb import Entry
+from raftd.consensus.append_window import AppendWindow
 from raftd.consensus.pending import CallbackClient
 from raftd.duties.lease_expiry import (
     CHECK_SECONDS,
@@ -60,11 +61,12 @@ class Loop:
 class Node:
     """A leader. Its proposals wait in `log` until they are committed."""
 
-    id, failed, held = 1, False, 0
+    id, failed = 1, False
 
     def __init__(self, version=2):
         self.loop, self.proposals = Loop(), self
         self.raft = self.raft_log = self
+        self.append_window = AppendWindow(None)
         self.leading_term = 1
         self.store = LogStore.create(
             MemoryStore(),
@@ -99,8 +101,8 @@ class Node:
     def call(self, action):
         action()
 
-    def turn(self):
-        """Do nothing: proposals are appended at once."""
+    def append_ahead(self, propose):
+        propose()
 
     def last_index(self):
         return self.applier.index + len(self.log)
@@ -307,6 +309,17 @@ def test_ends_in_flight_are_bounded_and_not_repeated(node):
     node.commit()
     node.run(CHECK_SECONDS)
     assert sorted(lease for _, lease in node.ended) == list(range(1, 1001))
+    assert not node.leases
+
+
+def test_ends_leave_half_of_an_append_window_to_clients(node):
+    node.append_window.size = 6
+    for lease in range(1, 11):
+        node.command(kv.lease_grant(lease, 1))
+    node.run(2, commit=False)
+    assert len(node.ended) == 3
+    node.commit()
+    node.run(CHECK_SECONDS)
     assert not node.leases
 
 
