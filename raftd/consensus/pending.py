@@ -8,11 +8,13 @@ term that has not been applied never will be, and can be proposed again.
 
 import asyncio
 import math
+from bisect import bisect
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from operator import attrgetter
 from typing import Any, Final, Protocol
 
 from raftd.state_machine.applier import Applied
@@ -129,6 +131,7 @@ class Proposal:
     only_in_term: int = 0
     expect_index: int = 0  # The only index at which it may be appended; 0: any.
     term: int = 0  # Term of the leader that has received it; 0 while it is held.
+    is_urgent: bool = False  # It does not wait for the append window.
 
 
 @dataclass(slots=True, eq=False)
@@ -149,6 +152,7 @@ class PendingProposals:
         self._hold_seconds = hold_seconds
         self.held: deque[Proposal] = deque()
         self.held_bytes = 0
+        self._may_hold_urgent = False  # Saves `take_urgent` a search in most turns.
         self.pending: dict[int, Proposal] = {}
         # Sequence numbers by time slot: cheaper than a heap, and answered proposals are freed.
         self._slots: defaultdict[int, list[int]] = defaultdict(list)
@@ -186,6 +190,20 @@ class PendingProposals:
         self.held_bytes = 0
         return taken
 
+    def mark_urgent(self) -> None:
+        """Let the newest held proposal pass the append window."""
+        self.held[-1].is_urgent = self._may_hold_urgent = True
+
+    def take_urgent(self) -> list[Proposal]:
+        """Remove and return the held proposals that are urgent, in their order."""
+        if not self._may_hold_urgent:
+            return []
+        self._may_hold_urgent = False
+        urgent = [proposal for proposal in self.held if proposal.is_urgent]
+        self.held = deque(proposal for proposal in self.held if not proposal.is_urgent)
+        self.held_bytes -= sum(len(proposal.data) for proposal in urgent)
+        return urgent
+
     @contextmanager
     def set_aside(self) -> Iterator[None]:
         """Hide the held proposals for a while; afterwards they come before any new ones."""
@@ -203,6 +221,14 @@ class PendingProposals:
             proposal.term = 0
             self.held.appendleft(proposal)
             self.held_bytes += len(proposal.data)
+            self._may_hold_urgent |= proposal.is_urgent
+
+    def give_back_refused(self, proposals: list[Proposal]) -> None:
+        """As `give_back`, but after the older held ones, which an earlier refusal has returned."""
+        older = bisect(self.held, proposals[0].sequence, key=attrgetter("sequence"))
+        self.held.rotate(-older)
+        self.give_back(proposals)
+        self.held.rotate(older)
 
     def sent(self, proposals: list[Proposal], term: int) -> None:
         """The leader of ``term`` has received these proposals."""

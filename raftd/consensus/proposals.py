@@ -197,18 +197,22 @@ class Proposals(AdmittedRequests):
         *,
         local: bool = False,
         first: bool = False,
+        urgent: bool = True,
     ) -> AdminError | None:
         """Take a command of the daemon itself; as `propose`.
 
         Args:
             local: It rests on what this leader has checked, so it is refused in a later term.
             first: It is appended before the proposals that are held now.
+            urgent: It overtakes those that wait for the append window, except other urgent ones.
         """
         if self.refusal is not None and self._stays_leader and is_from_client(CONTROL, data):
             return self.refusal
         refusal = self._hold(CONTROL, client, request_id, data, "", seconds)
         if refusal is None and local:
             self._bind_to_term()
+        if refusal is None and urgent:
+            self.waiting.mark_urgent()
         if refusal is None and first:
             self.waiting.held.rotate(1)
         return refusal
@@ -297,7 +301,7 @@ class Proposals(AdmittedRequests):
         if again:
             # Wait a moment for the next leader instead of asking the same one again and again.
             self._forward_after = self._loop.time() + self._config.heartbeat / 2
-            self.waiting.give_back(again)
+            self.waiting.give_back_refused(again)
         self._schedule()
 
     # --- to the leader ------------------------------------------------------------------------
@@ -314,6 +318,9 @@ class Proposals(AdmittedRequests):
     def _turn_within(self, count: int) -> None:
         """As leader, append about ``count`` proposals; forwarded ones and its own get half each."""
         self.forwarded.expire(self._loop.time())
+        # Renewals of leases and steps of membership changes must not wait for the clients' writes.
+        if self._cluster.quorum_linked and (urgent := self.waiting.take_urgent()):
+            self._append_with_conditions(urgent)
         if not count:
             return
         if self.forwarded.frames and self.waiting.held:

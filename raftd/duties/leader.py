@@ -138,9 +138,7 @@ class LeaderDuties:
                 applied(found)
 
         data, proposals = command.SerializeToString(), self._node.proposals
-        first = kind == "make_room"  # Deletes that are applied after it copy no values.
-        client = CallbackClient(done)
-        if proposals.propose_control(client, 0, data, _TIMEOUT_SECONDS, first=first) is None:
+        if proposals.propose_control(CallbackClient(done), 0, data, _TIMEOUT_SECONDS) is None:
             self._in_flight.add(kind)
 
     def _interval(self) -> float:

@@ -118,13 +118,11 @@ class LeaseKeeper:
         if not self._term:
             done(self._not_leading())
             return
-        now, known = self._loop.time(), self._holder.leases
-        deadlines = self._applier.lease_deadlines.deadlines
+        now, deadlines = self._loop.time(), self._applier.lease_deadlines.deadlines
         command = ControlCommand()
         found: dict[int, float] = {}
         for lease in leases:
-            ending = self._ending[lease] or lease in self._holder.revoking
-            ttl = found[lease] = 0 if ending else known.get(lease, 0) * self._second
+            ttl = found[lease] = self._time_to_live(lease)
             if ttl:
                 self._ends[lease] = now + ttl
                 self._record_later(lease)
@@ -137,14 +135,24 @@ class LeaseKeeper:
         def answered(result: Applied | AdminError) -> None:
             if isinstance(result, AdminError):
                 done(result)
+            elif result.outcome is not ApplyOutcome.APPLIED:
+                done(self._not_leading())
             else:
-                done(found if result.outcome is ApplyOutcome.APPLIED else self._not_leading())
+                # A lease may have ended while its entry was in flight.
+                done(
+                    {lease: ttl if self._time_to_live(lease) else 0 for lease, ttl in found.items()}
+                )
 
         # The next leader would end these at their recorded deadline.
         command.lease_deadlines.term = self._term
         client, data = CallbackClient(answered), command.SerializeToString()
         if refused := self._node.proposals.propose_control(client, 0, data, seconds, local=True):
             done(refused)
+
+    def _time_to_live(self, lease: int) -> float:
+        """Return the full time of a lease; 0 if it has ended, or its end may be applied."""
+        ending = self._ending[lease] or lease in self._holder.revoking
+        return 0 if ending else self._holder.leases.get(lease, 0) * self._second
 
     def _not_leading(self) -> AdminError:
         return AdminError(Code.NOT_LEADER, f"node {self._node.id} has stopped leading")

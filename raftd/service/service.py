@@ -370,7 +370,7 @@ class Service(Relaying):
         command = ControlCommand()
         command.noop.padding = request.propose.data
         return self.member.consensus.proposals.propose_control(
-            client, request.id, command.SerializeToString(), seconds_of(request)
+            client, request.id, command.SerializeToString(), seconds_of(request), urgent=False
         )
 
     def _query(self, caller: Caller, request: Request) -> AdminError | None:

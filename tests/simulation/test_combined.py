@@ -696,3 +696,14 @@ def test_leases_end_while_writes_wait_for_the_append_window(cluster, writes_at):
     before = len(writes)
     assert write_until(1000.0, lambda: not leases)
     assert len(writes) - before >= 10, "the ends leave a share of the window to the clients"
+
+
+def test_a_change_ends_while_writes_wait_for_the_append_window(cluster):
+    run = cluster(delay_ms=10.0)
+    done(run, 1, kind=Change.BEGIN, voters=(1, 2, 3, 4), addrs={4: "host4"})
+    run.world.nodes[1].fix_append_window(1)
+    for key in (b"k%d" % number for number in range(200)):
+        data = run.world.encode_op("put", key, b"v", b"")
+        run.world.invoke(last := Op(key, "put", key, b"v", b"", 0, data), 1)
+    assert change(run, 1, 0.9, kind=Change.FINALIZE).error is None
+    assert not last.returned

@@ -3,10 +3,11 @@
 import pytest
 
 from raftd.consensus.append_window import AppendWindow
+from raftd.consensus.pending import CallbackClient
 from raftwire.envelope import PROPOSAL, pack_origin
 from raftwire.errors import AdminError, Code
 from raftwire.limits import MIB
-from raftwire.proto.peer_pb2 import Forward
+from raftwire.proto.peer_pb2 import Forward, ForwardRefused
 from tests.unit.raftd.consensus.test_conditional_proposals import Leader
 
 
@@ -80,3 +81,30 @@ def test_forwarded_proposals_wait_only_up_to_the_limit_of_bytes(leader):
     refused = [frame.refused for frame in leader.sent]
     assert {each.code for each in refused} == {Code.OVERLOADED}
     assert [n for each in refused for n in each.sequences] == list(range(1, 37 - kept))
+
+
+def test_the_leaders_own_commands_pass_a_full_window_in_their_order(leader):
+    leader.proposals.turn()
+    for data, urgent in (b"deadline", True), (b"noop", False), (b"renewal", True):
+        leader.proposals.propose_control(CallbackClient(), 0, data, 5.0, local=True, urgent=urgent)
+    leader.proposals.waiting.give_back(leader.proposals.waiting.take_urgent())
+    leader.proposals.turn()
+    assert leader.log[9:] == b"b0 b1 a0 a1 deadline renewal".split()
+    assert leader.proposals.waiting.held_bytes == len(b"a2a3a4a5noop")
+
+
+def test_a_follower_keeps_the_order_of_writes_that_are_refused_frame_by_frame():
+    node = Leader()
+    node.raft.leader_id, node.context.config.heartbeat = 2, 0.0
+    node.context.network.send_frame = lambda peer, frame: True
+    for n in range(4):
+        node.propose(b"a%d" % n)
+        node.proposals.turn()
+    assert not node.proposals.held
+    node.propose(b"a4")
+    for sequences in [1], [2, 3], [4]:
+        refused = ForwardRefused(incarnation=9, term=2, code="NOT_LEADER", sequences=sequences)
+        node.proposals.receive_refusal(refused)
+    node.raft.leader_id = 1
+    node.proposals.turn()
+    assert node.log[9:] == b"a0 a1 a2 a3 a4".split()

@@ -238,6 +238,16 @@ def test_a_renewal_removes_the_deadline_before_it_counts(recorded):
     assert node.keeper.left([1]) == {1: 10}
 
 
+def test_a_renewal_fails_if_its_lease_ends_before_its_entry_is_applied():
+    node, results = Node(), []
+    node.command(kv.lease_grant(1, 10))
+    node.run(9)
+    node.keeper.renew([1], 30, results.append)
+    node.run(11, commit=False)
+    node.commit()
+    assert (results, node.leases) == ([{1: 0}], {})
+
+
 def test_a_deadline_does_not_end_a_later_lease_with_the_same_id():
     node = Node()
     node.command(kv.lease_grant(1, 10))
