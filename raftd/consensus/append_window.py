@@ -5,6 +5,7 @@ much, and an entry cannot be taken back then. So the others wait outside the log
 a full disk can still refuse the puts, and end the copying for the deletes.
 """
 
+from collections import deque
 from typing import Any, Final
 
 from raft import RawNode
@@ -34,6 +35,9 @@ class AppendWindow:
     def __init__(self, raw: RawNode[Any]) -> None:
         self._raw = raw
         self.size = 0
+        # The indexes of unapplied entries that do not count, and their term.
+        self._exempt: deque[int] = deque()
+        self._exempt_term = 0
 
     def adapt(self, free: int, used: int, min_free_disk: int) -> None:
         """Set the size for a disk with ``free`` bytes, and a database of ``used`` bytes."""
@@ -45,7 +49,21 @@ class AppendWindow:
     def available(self) -> int:
         """Return how many entries may be appended now, if there is a limit."""
         log = self._raw.raft.raft_log
-        return max(0, self.size - (log.last_index() - log.applied))
+        self._forget_exempt()
+        return max(0, self.size - (log.last_index() - log.applied - len(self._exempt)))
+
+    def exempt_after(self, index: int) -> None:
+        """Do not count the entries that were just appended after ``index``: they copy no values."""
+        self._forget_exempt()
+        self._exempt.extend(range(index + 1, self._raw.raft.raft_log.last_index() + 1))
+
+    def _forget_exempt(self) -> None:
+        raft, exempt = self._raw.raft, self._exempt
+        if raft.term != self._exempt_term:  # Another leader may have replaced them.
+            self._exempt_term = raft.term
+            exempt.clear()
+        while exempt and exempt[0] <= raft.raft_log.applied:
+            exempt.popleft()
 
     def refusal(self) -> AdminError:
         """Return the error for a proposal that has waited too long."""

@@ -320,7 +320,9 @@ class Proposals(AdmittedRequests):
         self.forwarded.expire(self._loop.time())
         # Renewals of leases and steps of membership changes must not wait for the clients' writes.
         if self._cluster.quorum_linked and (urgent := self.waiting.take_urgent()):
+            before = self._raft.raft_log.last_index()
             self._append_with_conditions(urgent)
+            self._append_window.exempt_after(before)  # Or many renewals would keep the clients out.
         if not count:
             return
         if self.forwarded.frames and self.waiting.held:

@@ -93,6 +93,20 @@ def test_the_leaders_own_commands_pass_a_full_window_in_their_order(leader):
     assert leader.proposals.waiting.held_bytes == len(b"a2a3a4a5noop")
 
 
+@pytest.mark.parametrize(("term", "expected"), [(2, 3), (4, 0)])
+def test_the_leaders_own_commands_take_no_place_in_their_term(leader, term, expected):
+    leader.proposals.turn()
+    for _ in range(10):
+        leader.proposals.propose_control(CallbackClient(), 0, b"renewal", 5.0, local=True)
+    leader.proposals.turn()
+    assert leader.window.available() == 0
+    leader.raft.raft_log.applied += 3
+    leader.raft.term = term
+    assert leader.window.available() == expected
+    leader.raft.raft_log.applied = len(leader.log)
+    assert leader.window.available() == 4
+
+
 def test_a_follower_keeps_the_order_of_writes_that_are_refused_frame_by_frame():
     node = Leader()
     node.raft.leader_id, node.context.config.heartbeat = 2, 0.0
