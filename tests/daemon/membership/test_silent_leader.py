@@ -12,6 +12,8 @@ from tests.torture.proxy import CUT, between
 
 BEGIN = ("member", "begin", "--voters", "1,2", "--learners", "3", "--force")
 ABORT = ("member", "abort", "--yes", "--timeout", "20s")
+TO_NODE_3 = [(1, 3), (2, 3)]
+"""On a busy host, node 2 may win an election once it votes."""
 
 
 @pytest.fixture
@@ -37,12 +39,12 @@ def prepare_slow_snapshot(cluster):
             client.kv.put(f"key-{number}", os.urandom(500_000))
         cluster.catch_up([1, 2])
         client.compact(keep=1, force=True)
-    cluster.links.thin([(1, 3)], 256)
+    cluster.links.thin(TO_NODE_3, 256)
 
 
 def lose_quorum_during_snapshot(cluster):
-    goal = cluster.links.carried([(1, 3)]) + 30_000
-    wait_for("the snapshot", lambda: cluster.links.carried([(1, 3)]) > goal)
+    goal = cluster.links.carried(TO_NODE_3) + 30_000
+    wait_for("the snapshot", lambda: cluster.links.carried(TO_NODE_3) > goal)
     cluster[2].kill()
     wait_for("node 1 to step down", lambda: not cluster[1].status().leader)
 
