@@ -157,3 +157,4 @@ class LostSectors(_Outages):
             for node in self.world.nodes.values():
                 if node.up and node.raft.is_leader():
                     self.run.kill(node.id)
+                    self.world.last_messages_until = self.run.now + _REBOOT_MS

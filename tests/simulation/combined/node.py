@@ -272,6 +272,8 @@ class FullNode(EngineNode):
             self.world.checker.count("loss_proven")
             self.crash_keep = (KEEP_ALL, 0)
             error = SimCrash()
+            if self.world.time < self.world.last_messages_until:
+                self.world.run.at(1.0, CALL, lambda: self.world.start(self.id))
         super().failed(error)
 
 
@@ -279,6 +281,11 @@ class FullWorld(World):
     """A cluster of such nodes, which tells its run's mechanisms what they must check."""
 
     node_class = FullNode
+    last_messages_until = 0.0
+    """Until then, a leader that the operator has stopped can still stop a node with lost entries.
+
+    The operator starts such a node again, as the manual says.
+    """
 
     def __init__(self, settings, timeouts):
         self.has_gone_wrong = set()
