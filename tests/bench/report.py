@@ -60,6 +60,10 @@ def machine() -> dict[str, Any]:
 
 def _build() -> str:
     """Say how the interpreter was built, which moves its CPU time by up to a quarter."""
+    loaded = Path("/proc/self/maps").read_text(encoding="utf-8")
+    if sysconfig.get_config_var("Py_ENABLE_SHARED") and "libpython" not in loaded:
+        # As on Debian, whose interpreter is built apart from the library that sysconfig describes.
+        return "a static build that does not record its optimization"
     flags = " ".join(
         str(sysconfig.get_config_var(name)) for name in ("CONFIG_ARGS", "PY_CORE_CFLAGS")
     )
