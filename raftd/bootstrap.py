@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from raft.eraftpb import ConfState
 from raftd.config.daemon_config import DaemonConfig
@@ -24,8 +25,9 @@ from raftd.snapshot.preload import preloaded
 from raftd.state_machine.interface import StateMachine
 from raftd.state_machine.registry import create
 from raftd.storage.data_dir import io_errors, is_initialized
-from raftd.storage.identity import Identity, KnownData, check_token, expect
+from raftd.storage.identity import Identity, check_token, expect
 from raftd.storage.log_store import FIRST_APPLIED, SIDE_INITIALIZING, LogStore
+from raftd.storage.refused import forget_refusal, is_left_over, is_unused
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.timeline import TimelineState, save_timeline
 from raftd.telemetry.logger import Log
@@ -34,6 +36,10 @@ from raftd.transport.tls import Security
 from raftd.version import __version__
 from raftwire.errors import SORT_OUT, in_lines
 from raftwire.peer import Expectations
+
+_CHECK_MOUNT: Final = (
+    "if --data-dir is wrong or its disk is not mounted, correct that and start the node again"
+)
 
 
 class StartRefused(Exception):
@@ -68,14 +74,8 @@ async def _open_data(
         if (store := _reopen(config, kv, log)) is not None:
             return store
     if config.bootstrap == "never":
-        raise StartRefused(
-            in_lines(
-                f"{directory} holds no data, and --bootstrap never makes none",
-                "if --data-dir is wrong or its disk is not mounted, correct that and start the "
-                "node again",
-                SORT_OUT,
-            )
-        )
+        reason = f"{directory} holds no data, and --bootstrap never makes none"
+        raise StartRefused(in_lines(reason, _CHECK_MOUNT, SORT_OUT))
     if config.join:
         return await _join(config, directory, incarnation, security, log, machine_named)
     if not config.peers:
@@ -151,8 +151,11 @@ def _reopen(config: DaemonConfig, kv: RocksStore, log: Log) -> LogStore | None:
             kv.side_write(SIDE_INITIALIZING, b"{}\n")
             store.close()
             return None
+        if reason := why_left_over(config, store):
+            raise StartRefused(in_lines(reason, SORT_OUT))
         expect(store.identity, state_machine=_chosen_machine(config))
         check_token(kv, config.cluster_token)
+        forget_refusal(store)
         plan = recover.recovered(kv)
     except BaseException:
         kv.close()
@@ -177,10 +180,21 @@ def is_superseded(config: DaemonConfig, store: LogStore) -> bool:
     made = store.identity.cluster_id, store.identity.state_machine
     wanted = cluster_id_of(config.peers, config.cluster_token), config.state_machine
     return (
-        store.is_new
-        and not KnownData(store.kv).made
+        is_unused(store)
         and config.bootstrap != "never"
         and (bool(config.join) or (bool(config.peers) and wanted != made))
+    )
+
+
+def why_left_over(config: DaemonConfig, store: LogStore) -> str:
+    """Return the reason and advice if --bootstrap never forbids a start on this store, or ""."""
+    if config.bootstrap != "never" or not is_left_over(store):
+        return ""
+    return in_lines(
+        f"{_directory(config)} holds no data, only what a first start has left that another node"
+        " refused, and --bootstrap never does not use that",
+        _CHECK_MOUNT,
+        "only if it has never run in its cluster, start it once with --bootstrap auto",
     )
 
 
@@ -258,7 +272,7 @@ async def open_member(
         before_loading: Called with the open data before the state machines read it.
 
     Raises:
-        StartRefused: The directory is empty, and the settings do not allow initializing it.
+        StartRefused: The directory holds no data, and the settings do not allow initializing it.
         IdentityError, UnknownStateMachine, HelloRefused: The data or the cluster does not match.
         StoreError: The data is damaged, in use, or cannot be read.
     """

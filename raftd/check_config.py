@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 
-from raftd.bootstrap import is_superseded as is_superseded
+from raftd.bootstrap import is_superseded as is_superseded, why_left_over
 from raftd.check_ports import check_ports
 from raftd.config.certificates import SecurityError
 from raftd.config.daemon_config import DaemonConfig, Damage
@@ -36,6 +36,7 @@ from raftd.storage.identity import (
 )
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, KeyValueStore, StoreError
 from raftd.storage.log_store import SIDE_RECOVERING, UNFINISHED_RECOVERY, LogStore
+from raftd.storage.refused import SIDE_REFUSED
 from raftd.storage.rocksdb import RocksStore
 from raftwire.errors import WireError
 from raftwire.limits import MEMBERS_MAX
@@ -189,6 +190,7 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
             elif is_initialized(directory):
                 _require_own_data(config, directory, running)
                 check_side_files(directory)
+                yield from _check_left_over(config, directory, running)
                 yield from _check_migration(config, directory, running)
             else:
                 yield from _check_new_data(config, directory)
@@ -242,6 +244,14 @@ def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> N
             except IdentityError:
                 if not is_superseded(config, LogStore.open(readable(store), read_only=True)):
                     raise
+
+
+def _check_left_over(config: DaemonConfig, directory: Path, running: bool) -> Iterator[str]:
+    if running or not exists(directory / f"{SIDE_REFUSED}.json"):
+        return
+    with closing(RocksStore.open_read_only(directory)) as store:
+        if reason := why_left_over(config, LogStore.open(readable(store), read_only=True)):
+            yield reason
 
 
 def _check_migration(config: DaemonConfig, directory: Path, running: bool) -> Iterator[str]:

@@ -401,6 +401,7 @@ class Code(StrEnum):
         _REJECTED,
         None,
         in_lines(
+            "if the disk with a node's data is not mounted, mount it and start that node again",
             "check addresses and data directories; on the first start, --peers and --cluster-token "
             "must be the same on all nodes",
             "after a restore or recovery of some nodes, each side may have writes of its own",

@@ -28,6 +28,7 @@ from raftd.state_machine.applier import Applier
 from raftd.storage.identity import KnownData
 from raftd.storage.kvstore import StoreError
 from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
+from raftd.storage.refused import mark_refused
 from raftd.storage.timeline import load_timeline
 from raftd.telemetry.logger import Log
 from raftd.transport.dial import (
@@ -64,6 +65,9 @@ _RETRY_SECONDS: Final = 0.5
 
 _REMOVED_GRACE_SECONDS: Final = 0.5
 """How long removed members stay connected, to receive the entry that removes them."""
+
+_FOREIGN_DATA: Final = Code.DATA_LOST, Code.REMOVED_MEMBER, Code.CLUSTER_MISMATCH
+"""The refusals that a node meets if it has started without its volume."""
 
 _REPEATED_BYTES_MAX: Final = 64 * 1024
 """A larger report has this node's features only once for each connection, and after a change."""
@@ -106,7 +110,7 @@ class Peers:
         self._config = config
         self._identity = store.identity
         self._applier = applier
-        self._last_index = store.last_index
+        self._store = store
         self._incarnation = incarnation
         self._security = security
         self._log = log
@@ -439,9 +443,14 @@ class Peers:
 
     def refused(self, error: RefusedByPeer) -> None:
         """Handle a refused hello: stop the node, or record that it was removed."""
+        if error.code in _FOREIGN_DATA:
+            try:
+                mark_refused(self._store)
+            except StoreError as failure:
+                self.node.fail(failure)
         # A removed node keeps running, so that its operator can inspect it. But an empty disk under
         # a removed id, or under an id known with other data, is a mistake to report at once.
-        empty = self._last_index() <= BOOTSTRAP_INDEX
+        empty = self._store.last_index() <= BOOTSTRAP_INDEX
         if error.code == Code.DATA_LOST or (error.code == Code.REMOVED_MEMBER and empty):
             self.node.fail(error)
         elif error.code == Code.REMOVED_MEMBER:

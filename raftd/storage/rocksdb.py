@@ -60,6 +60,7 @@ from raftd.storage.kvstore import (
     StoreReadError,
     StoreWriteError,
 )
+from raftd.storage.refused import SIDE_REFUSED
 from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
 from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions, pinned_in, sizes_for
@@ -224,7 +225,7 @@ class RocksStore:
                 )
             sync_parents(path)
             write_file(path, INITIALIZING, b"{}\n")
-            for name in ("identity", SIDE_INCOMPLETE, SIDE_GROWTH):
+            for name in ("identity", SIDE_INCOMPLETE, SIDE_GROWTH, SIDE_REFUSED):
                 (path / f"{name}.json").unlink(missing_ok=True)
             clear_damage(path)
             shutil.rmtree(path / DB_DIR, ignore_errors=True)

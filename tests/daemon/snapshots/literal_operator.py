@@ -25,7 +25,7 @@ _NOTHING_TO_DO = (
     r"node \d+ has never",
     # Mistakes that these clusters do not have, and nodes that cannot come back.
     "check addresses and data directories",
-    "if the disk with its data is not mounted",
+    "if the disk with (its|a node's) data is not mounted",
     "if --data-dir is wrong",
     "if the node has run before: mount",
     "if raftd runs with --join",
