@@ -145,7 +145,9 @@ def test_the_guide(shell, whole):
     assert "denied" in json.loads(shell.run(stolen))["error"]["message"]
     with orders(shell) as client:
         assert client.kv.get("orders/2").value == b"paid"
+    issued = {*(shell.folder / "tls" / "issued").iterdir()}
     shell.follow("Replacing the CA")
+    assert issued < {*(shell.folder / "tls" / "issued").iterdir()}
     shell.follow("Renewing again")
     shell.run("raftctl kv put after rotation --timeout 60s")
     assert not any(shell.sections.values()), "the guide has commands that were not run"
