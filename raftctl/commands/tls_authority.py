@@ -222,23 +222,23 @@ def revoke(
     if crl_file.exists():
         former = x509.load_pem_x509_crl(crl_file.read_bytes())
         revoked = {entry.serial_number: entry for entry in former}
-    records = issued(authority)
+    # The folder keeps the records of a CA that was replaced; this list cannot revoke those.
+    records = [one for one in issued(authority) if _is_signed(_load(Path(one.path)), signer)]
     for node_id in nodes:
         # The file itself may be older than the record.
         own = authority / f"node-{node_id}.crt"
         found = [Path(one.path) for one in records if one.node_id == node_id]
         found += [own] if own.exists() else []
         if not found:
-            raise CtlError("USAGE", f"{authority} has issued no certificate to node {node_id}.")
+            message = f"the CA in {authority} has issued no certificate to node {node_id}."
+            raise CtlError("USAGE", message)
         files = [*files, *found]
     for file in files:
         certificate = _load(file)
-        try:
-            certificate.verify_directly_issued_by(signer)  # An earlier CA has the same name.
-        except (ValueError, TypeError, InvalidSignature):
+        if not _is_signed(certificate, signer):
             hint = "a client is cut off with `raftctl tls deny`"
             message = f"{file} was not issued by the CA of nodes in {authority}."
-            raise CtlError("USAGE", message, hint=hint) from None
+            raise CtlError("USAGE", message, hint=hint)
         entry = x509.RevokedCertificateBuilder().serial_number(certificate.serial_number)
         revoked[certificate.serial_number] = entry.revocation_date(now).build()
     builder = (
@@ -305,6 +305,15 @@ def _described(file: Path, certificate: x509.Certificate) -> CertificateInfo:
 
 
 # --- helpers ----------------------------------------------------------------------------------
+
+
+def _is_signed(certificate: x509.Certificate, signer: x509.Certificate) -> bool:
+    """Check the signature, because an earlier CA has the same name."""
+    try:
+        certificate.verify_directly_issued_by(signer)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True
 
 
 def _builder(

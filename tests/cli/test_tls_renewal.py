@@ -1,5 +1,6 @@
 """A renewed certificate is the same as the one before, apart from its key and its dates."""
 
+import shutil
 import ssl
 
 import pytest
@@ -73,3 +74,18 @@ def test_a_certificate_of_an_earlier_ca_is_not_called_revoked():
     hosts(1)
     raftctl("tls", "init", "--cluster", "blue", "--dir", "new")
     assert run_ctl("tls", "revoke", "tls/node-1.crt", "--dir", "new", "--yes").code == 2
+
+
+def test_a_node_is_revoked_beside_the_records_of_an_earlier_ca(tmp_path):
+    hosts(1, 2)
+    raftctl("tls", "init", "--cluster", "blue", "--dir", "new")
+    (made,) = raftctl("tls", "issue", 1, "--dir", "new")["certificates"]
+    shutil.copytree(tmp_path / "tls" / "issued", tmp_path / "new" / "issued", dirs_exist_ok=True)
+    by_file = run_ctl("tls", "revoke", "new/node-1.crt", "--dir", "new", "--yes")
+    assert by_file.code == 0
+    assert "--node" not in by_file.err
+    by_id = raftctl("tls", "revoke", "--node", 1, "--dir", "new", "--yes")
+    assert by_id["serials"] == [made["serial"]]
+    only_earlier = run_ctl("tls", "revoke", "--node", "2", "--dir", "new", "--yes")
+    assert only_earlier.code == 2
+    assert "no certificate to node 2" in only_earlier.err

@@ -150,4 +150,5 @@ def test_the_guide(shell, whole):
     assert issued < {*(shell.folder / "tls" / "issued").iterdir()}
     shell.follow("Renewing again")
     shell.run("raftctl kv put after rotation --timeout 60s")
+    shell.run("raftctl tls revoke --node 3 --yes")
     assert not any(shell.sections.values()), "the guide has commands that were not run"
