@@ -194,7 +194,8 @@ def why_left_over(config: DaemonConfig, store: LogStore) -> str:
         f"{_directory(config)} holds no data, only what a first start has left that another node"
         " refused, and --bootstrap never does not use that",
         _CHECK_MOUNT,
-        "only if it has never run in its cluster, start it once with --bootstrap auto",
+        "only if it has never run in its cluster, start it with --bootstrap auto until that"
+        " cluster has formed",
     )
 
 

@@ -36,7 +36,7 @@ def _bootstrap(facts: RunningNode) -> Iterator[Finding]:
     # With --join, a start without data creates no cluster from --peers.
     peers = "" if settings.get("cluster.join") else settings.get("cluster.peers", "")
     if mode == "never":
-        yield Finding("bootstrap", OK, "without its data, the node does not start")
+        yield Finding("bootstrap", OK, "the node does not start on an empty data directory")
     elif peers and (mode == "new" or "," not in peers):
         text = "without its data, as when its disk is not mounted, the node starts an empty cluster"
         yield Finding("bootstrap", WARN, text, advice)
