@@ -592,7 +592,9 @@ def _answers() -> dict[str, Answer]:
         "tls issue": Answer(CERTIFICATES, ref("Certificate")),
         "tls issue-client": Answer(CERTIFICATE),
         "tls deny": Answer(record(denied=array(TEXT), unconfirmed=array(UINT))),
-        "tls revoke": Answer(record(path=TEXT, serials=array(TEXT), days=UINT)),
+        "tls revoke": Answer(
+            record(path=TEXT, serials=array(TEXT), days=UINT, not_revoked=array(TEXT))
+        ),
         "tls show": Answer(CERTIFICATES, ref("Certificate")),
         "demo": Answer(
             record(

@@ -231,7 +231,7 @@ def revoke(
     files: tuple[Path, ...] = argument("[CERT]...", PRESENT_FILE),
     nodes: tuple[int, ...] = option(
         "--node ID",
-        "Revoke every certificate that was issued to this node.",
+        "Revoke every certificate that this CA has issued to this node.",
         NODE_ID,
         multiple=True,
     ),
@@ -246,13 +246,19 @@ def revoke(
     wanted = [*map(str, files), *(f"all certificates of node {node_id}" for node_id in nodes)]
     if wanted:
         session.confirm(f"Revoke {', '.join(wanted)}? This cannot be undone.")
-    path, serials, left = ca.revoke(folder, files, nodes)
-    out, days = session.out, ca.CRL_DAYS
+    done = ca.revoke(folder, files, nodes)
+    out, days, path, serials = session.out, ca.CRL_DAYS, done.path, done.serials
+    foreign = [one.serial for one in done.foreign]
     out.result(
-        {"path": str(path), "serials": serials, "days": days},
+        {"path": str(path), "serials": serials, "days": days, "not_revoked": foreign},
         f"{path}  {len(serials)} revoked, good for {days} days  (--tls-crl, every node)",
     )
-    for node_id, others in left.items():
+    for one in done.foreign:
+        out.warn(
+            f"certificate {one.serial} of node {one.node_id} is NOT revoked, because another CA "
+            "has signed it; while a node trusts that CA, revoke it with that CA's --dir"
+        )
+    for node_id, others in done.left.items():
         out.note(
             f"node {node_id} has other certificates that are still good: {', '.join(others)}; "
             f"to revoke all of them: raftctl tls revoke --node {node_id}"

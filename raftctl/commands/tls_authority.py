@@ -91,6 +91,21 @@ class CertificateInfo:
         }
 
 
+@dataclass(frozen=True)
+class Revocation:
+    """A revocation list, and the unexpired certificates of the same nodes that are not in it.
+
+    Attributes:
+        left: By node, the serials of those that this CA could revoke.
+        foreign: Those that another CA has signed.
+    """
+
+    path: Path
+    serials: list[str]
+    left: dict[int, list[str]]
+    foreign: list[CertificateInfo]
+
+
 def date(seconds: float) -> str:
     """Return a time since 1970 as text, in UTC."""
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
@@ -207,14 +222,8 @@ def issue(
     return describe(certificate_file)
 
 
-def revoke(
-    authority: Path, files: Sequence[Path], nodes: Collection[int] = ()
-) -> tuple[Path, list[str], dict[int, list[str]]]:
-    """Add these files, and all certificates issued to ``nodes``, to ``ca.crl``.
-
-    Returns:
-        The file, the serials that it revokes, and by node the certificates that are still valid.
-    """
+def revoke(authority: Path, files: Sequence[Path], nodes: Collection[int] = ()) -> Revocation:
+    """Add these files, and all certificates that the CA has issued to ``nodes``, to ``ca.crl``."""
     signer, signer_key = _authority(authority, "ca")
     crl_file = authority / "ca.crl"
     now = datetime.now(UTC)
@@ -222,13 +231,13 @@ def revoke(
     if crl_file.exists():
         former = x509.load_pem_x509_crl(crl_file.read_bytes())
         revoked = {entry.serial_number: entry for entry in former}
-    # The folder keeps the records of a CA that was replaced; this list cannot revoke those.
-    records = [one for one in issued(authority) if _is_signed(_load(Path(one.path)), signer)]
+    # A node's own file may be older than the record.
+    own_files = [file for n in nodes if (file := authority / f"node-{n}.crt").exists()]
+    known = {one.serial: one for one in (*issued(authority), *map(describe, own_files))}.values()
+    # The folder keeps the records of a CA that was replaced.
+    signed = [one for one in known if _is_signed(_load(Path(one.path)), signer)]
     for node_id in nodes:
-        # The file itself may be older than the record.
-        own = authority / f"node-{node_id}.crt"
-        found = [Path(one.path) for one in records if one.node_id == node_id]
-        found += [own] if own.exists() else []
+        found = [Path(one.path) for one in signed if one.node_id == node_id]
         if not found:
             message = f"the CA in {authority} has issued no certificate to node {node_id}."
             raise CtlError("USAGE", message)
@@ -248,16 +257,19 @@ def revoke(
         .next_update(now + timedelta(days=CRL_DAYS))
         .add_extension(_issuer_id(signer), critical=False)
     )
-    for one in revoked.values():
-        builder = builder.add_revoked_certificate(one)
+    for listed in revoked.values():
+        builder = builder.add_revoked_certificate(listed)
     _write(crl_file, builder.sign(signer_key, hashes.SHA256()))
-    left: dict[int, list[str]] = {}
+    result = Revocation(crl_file, [f"{serial:x}" for serial in revoked], {}, [])
     concerned = {describe(file).node_id for file in files}
-    for known in records:
-        good = int(known.serial, 16) not in revoked and known.not_after > now.timestamp()
-        if known.node_id and known.node_id in concerned and good:
-            left.setdefault(known.node_id, []).append(known.serial)
-    return crl_file, [f"{serial:x}" for serial in revoked], left
+    for one in known:
+        good = int(one.serial, 16) not in revoked and one.not_after > now.timestamp()
+        if one.node_id and one.node_id in concerned and good:
+            if one in signed:
+                result.left.setdefault(one.node_id, []).append(one.serial)
+            else:
+                result.foreign.append(one)
+    return result
 
 
 def describe(file: Path) -> CertificateInfo:
@@ -379,7 +391,14 @@ def _authority(folder: Path, what: str) -> tuple[x509.Certificate, ec.EllipticCu
         raise CtlError("USAGE", f"{key_file} cannot be used: {error}.") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise CtlError("USAGE", f"{key_file} is not an elliptic-curve key.")
-    return _load(folder / f"{what}.crt"), key
+    certificate = _load(certificate_file := folder / f"{what}.crt")
+    if certificate.public_key() != key.public_key():
+        raise CtlError(
+            "USAGE",
+            f"{key_file} is not the key of the first certificate in {certificate_file}.",
+            hint="put this CA's own certificate there, and keep a bundle of CAs in another file",
+        )
+    return certificate, key
 
 
 def _issuer_id(signer: x509.Certificate) -> x509.AuthorityKeyIdentifier:

@@ -77,15 +77,37 @@ def test_a_certificate_of_an_earlier_ca_is_not_called_revoked():
 
 
 def test_a_node_is_revoked_beside_the_records_of_an_earlier_ca(tmp_path):
-    hosts(1, 2)
+    earlier, _ = raftctl("tls", "issue", 1, 2)["certificates"]
     raftctl("tls", "init", "--cluster", "blue", "--dir", "new")
     (made,) = raftctl("tls", "issue", 1, "--dir", "new")["certificates"]
     shutil.copytree(tmp_path / "tls" / "issued", tmp_path / "new" / "issued", dirs_exist_ok=True)
     by_file = run_ctl("tls", "revoke", "new/node-1.crt", "--dir", "new", "--yes")
     assert by_file.code == 0
     assert "--node" not in by_file.err
+    assert f"{earlier['serial']} of node 1 is NOT revoked" in by_file.err
     by_id = raftctl("tls", "revoke", "--node", 1, "--dir", "new", "--yes")
     assert by_id["serials"] == [made["serial"]]
+    assert by_id["not_revoked"] == [earlier["serial"]]
     only_earlier = run_ctl("tls", "revoke", "--node", "2", "--dir", "new", "--yes")
     assert only_earlier.code == 2
     assert "no certificate to node 2" in only_earlier.err
+
+
+def test_the_file_of_a_node_may_be_from_a_ca_that_was_replaced_in_place(tmp_path):
+    (earlier,) = raftctl("tls", "issue", 1)["certificates"]
+    for name in ("ca.crt", "ca.key"):
+        (tmp_path / "tls" / name).unlink()
+    raftctl("tls", "init", "--cluster", "blue")
+    (made,) = raftctl("tls", "issue", 1, "--out", "elsewhere")["certificates"]
+    done = raftctl("tls", "revoke", "--node", 1, "--yes")
+    assert (done["serials"], done["not_revoked"]) == ([made["serial"]], [earlier["serial"]])
+
+
+@pytest.mark.parametrize("command", [("issue", "1"), ("revoke",)])
+def test_nothing_is_signed_with_the_key_of_another_ca(tmp_path, command):
+    raftctl("tls", "init", "--cluster", "blue", "--dir", "new")
+    shutil.copy(tmp_path / "new" / "ca.crt", tmp_path / "tls")
+    ran = run_ctl("tls", *command)
+    assert ran.code == 2
+    assert "is not the key of" in ran.err
+    assert {file.name for file in (tmp_path / "tls").iterdir()} == {"ca.crt", "ca.key"}
