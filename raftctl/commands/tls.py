@@ -255,16 +255,17 @@ def revoke(
     )
     for one in done.foreign:
         out.warn(
-            f"certificate {one.serial} of node {one.node_id} is NOT revoked, because another CA "
-            "has signed it; while a node trusts that CA, revoke it with that CA's --dir"
+            f"certificate {one.serial} of node {one.node_id} is not in this list, because another "
+            "CA has signed it; while a node trusts that CA, it must be revoked with that CA's --dir"
         )
+    place = f"--dir {shlex.quote(str(folder))}"
     for node_id, others in done.left.items():
         out.note(
             f"node {node_id} has other certificates that are still good: {', '.join(others)}; "
-            f"to revoke all of them: raftctl tls revoke --node {node_id}"
+            f"to revoke all of them: raftctl tls revoke --node {node_id} {place}"
         )
     for node_id in nodes:
-        out.note(f"next: raftctl tls issue {node_id} --renew")
+        out.note(f"next: raftctl tls issue {node_id} --renew {place}")
 
 
 @command("show", tls)

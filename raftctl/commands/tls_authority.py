@@ -240,7 +240,9 @@ def revoke(authority: Path, files: Sequence[Path], nodes: Collection[int] = ()) 
         found = [Path(one.path) for one in signed if one.node_id == node_id]
         if not found:
             message = f"the CA in {authority} has issued no certificate to node {node_id}."
-            raise CtlError("USAGE", message)
+            others = ", ".join(one.serial for one in known if one.node_id == node_id)
+            hint = f"another CA has signed {others}: give that CA's --dir" if others else ""
+            raise CtlError("USAGE", message, hint=hint)
         files = [*files, *found]
     for file in files:
         certificate = _load(file)
@@ -397,6 +399,13 @@ def _authority(folder: Path, what: str) -> tuple[x509.Certificate, ec.EllipticCu
             "USAGE",
             f"{key_file} is not the key of the first certificate in {certificate_file}.",
             hint="put this CA's own certificate there, and keep a bundle of CAs in another file",
+        )
+    values = (extension.value for extension in certificate.extensions)
+    if any(isinstance(value, x509.BasicConstraints) and not value.ca for value in values):
+        raise CtlError(
+            "USAGE",
+            f"{certificate_file} is not the certificate of a CA, so nobody accepts what it signs.",
+            hint="put the CA's own certificate and key there",
         )
     return certificate, key
 

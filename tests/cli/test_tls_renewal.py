@@ -77,20 +77,21 @@ def test_a_certificate_of_an_earlier_ca_is_not_called_revoked():
 
 
 def test_a_node_is_revoked_beside_the_records_of_an_earlier_ca(tmp_path):
-    earlier, _ = raftctl("tls", "issue", 1, 2)["certificates"]
+    earlier, other = raftctl("tls", "issue", 1, 2)["certificates"]
     raftctl("tls", "init", "--cluster", "blue", "--dir", "new")
     (made,) = raftctl("tls", "issue", 1, "--dir", "new")["certificates"]
     shutil.copytree(tmp_path / "tls" / "issued", tmp_path / "new" / "issued", dirs_exist_ok=True)
     by_file = run_ctl("tls", "revoke", "new/node-1.crt", "--dir", "new", "--yes")
     assert by_file.code == 0
     assert "--node" not in by_file.err
-    assert f"{earlier['serial']} of node 1 is NOT revoked" in by_file.err
+    assert f"{earlier['serial']} of node 1 is not in this list" in by_file.err
     by_id = raftctl("tls", "revoke", "--node", 1, "--dir", "new", "--yes")
     assert by_id["serials"] == [made["serial"]]
     assert by_id["not_revoked"] == [earlier["serial"]]
     only_earlier = run_ctl("tls", "revoke", "--node", "2", "--dir", "new", "--yes")
     assert only_earlier.code == 2
     assert "no certificate to node 2" in only_earlier.err
+    assert other["serial"] in only_earlier.err
 
 
 def test_the_file_of_a_node_may_be_from_a_ca_that_was_replaced_in_place(tmp_path):
@@ -111,3 +112,23 @@ def test_nothing_is_signed_with_the_key_of_another_ca(tmp_path, command):
     assert ran.code == 2
     assert "is not the key of" in ran.err
     assert {file.name for file in (tmp_path / "tls").iterdir()} == {"ca.crt", "ca.key"}
+
+
+def test_nothing_is_signed_by_a_node(tmp_path):
+    hosts(1)
+    for ending in ("crt", "key"):
+        shutil.copy(tmp_path / "tls" / f"node-1.{ending}", tmp_path / "tls" / f"ca.{ending}")
+    ran = run_ctl("tls", "issue", "2")
+    assert ran.code == 2
+    assert "is not the certificate of a CA" in ran.err
+
+
+def test_the_advice_of_a_revocation_names_the_same_ca():
+    place = "--dir", "new ca"
+    raftctl("tls", "init", "--cluster", "blue", *place)
+    for _ in range(2):
+        raftctl("tls", "issue", 1, "--renew", *place)
+    by_file = run_ctl("tls", "revoke", "new ca/node-1.crt", *place, "--yes")
+    assert "raftctl tls revoke --node 1 --dir 'new ca'" in by_file.err
+    by_id = run_ctl("tls", "revoke", "--node", "1", *place, "--yes")
+    assert "raftctl tls issue 1 --renew --dir 'new ca'" in by_id.err
