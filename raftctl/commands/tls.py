@@ -266,6 +266,8 @@ def revoke(
         )
     for node_id in nodes:
         out.note(f"next: raftctl tls issue {node_id} --renew {place}")
+    if nodes:
+        out.note("if this CA is being replaced, give the new one's --dir instead")
 
 
 @command("show", tls)

@@ -248,6 +248,8 @@ def revoke(authority: Path, files: Sequence[Path], nodes: Collection[int] = ()) 
         certificate = _load(file)
         if not _is_signed(certificate, signer):
             hint = "a client is cut off with `raftctl tls deny`"
+            if describe(file).node_id:
+                hint = "give the --dir of the CA that has signed it"
             message = f"{file} was not issued by the CA of nodes in {authority}."
             raise CtlError("USAGE", message, hint=hint)
         entry = x509.RevokedCertificateBuilder().serial_number(certificate.serial_number)
@@ -400,14 +402,21 @@ def _authority(folder: Path, what: str) -> tuple[x509.Certificate, ec.EllipticCu
             f"{key_file} is not the key of the first certificate in {certificate_file}.",
             hint="put this CA's own certificate there, and keep a bundle of CAs in another file",
         )
-    values = (extension.value for extension in certificate.extensions)
-    if any(isinstance(value, x509.BasicConstraints) and not value.ca for value in values):
+    if not _may_sign(certificate):
         raise CtlError(
             "USAGE",
             f"{certificate_file} is not the certificate of a CA, so nobody accepts what it signs.",
             hint="put the CA's own certificate and key there",
         )
     return certificate, key
+
+
+def _may_sign(certificate: x509.Certificate) -> bool:
+    """Follow OpenSSL: one of the two extensions must allow it, and neither may forbid it."""
+    values = [extension.value for extension in certificate.extensions]
+    allowed = [value.ca for value in values if isinstance(value, x509.BasicConstraints)]
+    allowed += [value.key_cert_sign for value in values if isinstance(value, x509.KeyUsage)]
+    return bool(allowed) and all(allowed)
 
 
 def _issuer_id(signer: x509.Certificate) -> x509.AuthorityKeyIdentifier:

@@ -4,6 +4,9 @@ import shutil
 import ssl
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from raftd.config.certificates import client_in
 from tests.harness.ctl import raftctl, run_ctl
@@ -73,7 +76,9 @@ def test_renewal_keeps_and_reports_the_validity_period():
 def test_a_certificate_of_an_earlier_ca_is_not_called_revoked():
     hosts(1)
     raftctl("tls", "init", "--cluster", "blue", "--dir", "new")
-    assert run_ctl("tls", "revoke", "tls/node-1.crt", "--dir", "new", "--yes").code == 2
+    ran = run_ctl("tls", "revoke", "tls/node-1.crt", "--dir", "new", "--yes")
+    assert ran.code == 2
+    assert "the --dir of the CA that has signed it" in ran.err
 
 
 def test_a_node_is_revoked_beside_the_records_of_an_earlier_ca(tmp_path):
@@ -132,3 +137,35 @@ def test_the_advice_of_a_revocation_names_the_same_ca():
     assert "raftctl tls revoke --node 1 --dir 'new ca'" in by_file.err
     by_id = run_ctl("tls", "revoke", "--node", "1", *place, "--yes")
     assert "raftctl tls issue 1 --renew --dir 'new ca'" in by_id.err
+    assert "if this CA is being replaced, give the new one's --dir" in by_id.err
+
+
+IS_CA = x509.BasicConstraints(ca=True, path_length=None)
+
+
+def usage(*, signs_certificates):
+    return x509.KeyUsage(True, False, False, False, False, signs_certificates, True, False, False)
+
+
+@pytest.mark.parametrize(
+    ("extensions", "accepted"),
+    [
+        ([], False),
+        ([IS_CA, usage(signs_certificates=False)], False),
+        ([IS_CA], True),
+        ([usage(signs_certificates=True)], True),
+    ],
+)
+def test_only_a_certificate_that_may_sign_is_used_as_the_ca(tmp_path, extensions, accepted):
+    file = tmp_path / "tls" / "ca.crt"
+    key = load_pem_private_key(file.with_suffix(".key").read_bytes(), None)
+    ca = x509.load_pem_x509_certificate(file.read_bytes())
+    dates = ca.not_valid_before_utc, ca.not_valid_after_utc
+    builder = x509.CertificateBuilder(ca.subject, ca.subject, key.public_key(), 1, *dates)
+    names = [each.value for each in ca.extensions if not each.critical]
+    for extension in (*names, *extensions):
+        builder = builder.add_extension(extension, critical=False)
+    file.write_bytes(builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
+    ran = run_ctl("tls", "issue", "1")
+    assert ran.code == (0 if accepted else 2)
+    assert ("is not the certificate of a CA" in ran.err) is not accepted
