@@ -130,6 +130,9 @@ def issue(
             names = former.hosts
         elif former is not None and (lost := [each for each in former.hosts if each not in names]):
             session.out.warn(f"clients can no longer reach node {id_} as {', '.join(lost)}")
+        elif renew and former is None and not names:
+            missing = f"{folder} has no earlier certificate of node {id_} to take hosts from"
+            session.out.warn(f"{missing}; if clients connect to it, renew it with --host")
         wanted = _lifetime(session, days, former, folder)
         made.append(ca.issue(folder, stem, str(id_), wanted, list(dict.fromkeys(names))))
         _check_lifetime(session, made[-1], wanted)
@@ -267,7 +270,7 @@ def revoke(
     for node_id in nodes:
         out.note(f"next: raftctl tls issue {node_id} --renew {place}")
     if nodes:
-        out.note("if this CA is being replaced, give the new one's --dir instead")
+        out.note("if this CA is being replaced, issue with the new one's --dir")
 
 
 @command("show", tls)

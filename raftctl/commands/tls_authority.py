@@ -44,6 +44,8 @@ _BACKDATED: Final = timedelta(minutes=5)
 """Certificates are valid from shortly before they are made, to allow for clock skew."""
 CRL_DAYS: Final = 397
 """As long as certificates: once the list has expired, no node accepts a connection."""
+_NETSCAPE_TYPE: Final = x509.ObjectIdentifier("2.16.840.1.113730.1.1")
+_NETSCAPE_SSL_CA: Final = 0x04
 _ISSUED: Final = "issued"
 """Holds a copy of every certificate, by serial number: `issue` may overwrite a node's own file."""
 
@@ -225,6 +227,13 @@ def issue(
 def revoke(authority: Path, files: Sequence[Path], nodes: Collection[int] = ()) -> Revocation:
     """Add these files, and all certificates that the CA has issued to ``nodes``, to ``ca.crl``."""
     signer, signer_key = _authority(authority, "ca")
+    values = (extension.value for extension in signer.extensions)
+    if any(isinstance(value, x509.KeyUsage) and not value.crl_sign for value in values):
+        raise CtlError(
+            "USAGE",
+            f"the CA in {authority} may not sign revocation lists, so no node would accept one.",
+            hint="replace the CA, or sign its certificate again with the key usage cRLSign",
+        )
     crl_file = authority / "ca.crl"
     now = datetime.now(UTC)
     revoked: dict[int, x509.RevokedCertificate] = {}
@@ -307,7 +316,7 @@ def _described(file: Path, certificate: x509.Certificate) -> CertificateInfo:
         name=name,
         cluster=parts["cluster"],
         node_id=int(parts["node"] or 0),
-        authority=authority,
+        authority=authority or _may_sign(certificate),
         issuer=certificate.issuer.rfc4514_string(),
         serial=f"{certificate.serial_number:x}",
         sha256=certificate.fingerprint(hashes.SHA256()).hex(),
@@ -412,11 +421,14 @@ def _authority(folder: Path, what: str) -> tuple[x509.Certificate, ec.EllipticCu
 
 
 def _may_sign(certificate: x509.Certificate) -> bool:
-    """Follow OpenSSL: one of the two extensions must allow it, and neither may forbid it."""
+    """Follow OpenSSL: basic constraints and key usage decide, and without both Netscape's type."""
     values = [extension.value for extension in certificate.extensions]
     allowed = [value.ca for value in values if isinstance(value, x509.BasicConstraints)]
     allowed += [value.key_cert_sign for value in values if isinstance(value, x509.KeyUsage)]
-    return bool(allowed) and all(allowed)
+    if allowed:
+        return all(allowed)
+    types = [value.public_bytes() for value in values if value.oid == _NETSCAPE_TYPE]
+    return any(bits and bits[-1] & _NETSCAPE_SSL_CA for bits in types)
 
 
 def _issuer_id(signer: x509.Certificate) -> x509.AuthorityKeyIdentifier:

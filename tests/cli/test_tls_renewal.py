@@ -137,27 +137,30 @@ def test_the_advice_of_a_revocation_names_the_same_ca():
     assert "raftctl tls revoke --node 1 --dir 'new ca'" in by_file.err
     by_id = run_ctl("tls", "revoke", "--node", "1", *place, "--yes")
     assert "raftctl tls issue 1 --renew --dir 'new ca'" in by_id.err
-    assert "if this CA is being replaced, give the new one's --dir" in by_id.err
+    assert "if this CA is being replaced, issue with the new one's --dir" in by_id.err
+
+
+def test_a_renewal_that_has_no_hosts_to_keep_says_so():
+    assert "no earlier certificate of node 1" in run_ctl("tls", "issue", "1", "--renew").err
+    assert "no earlier" not in run_ctl("tls", "issue", "1", "--renew").err
+    assert "no earlier" not in run_ctl("tls", "issue", "2", "--renew", "--host", "db2").err
 
 
 IS_CA = x509.BasicConstraints(ca=True, path_length=None)
 
 
-def usage(*, signs_certificates):
-    return x509.KeyUsage(True, False, False, False, False, signs_certificates, True, False, False)
+def usage(*, certificates=True, lists=True):
+    return x509.KeyUsage(True, False, False, False, False, certificates, lists, False, False)
 
 
-@pytest.mark.parametrize(
-    ("extensions", "accepted"),
-    [
-        ([], False),
-        ([IS_CA, usage(signs_certificates=False)], False),
-        ([IS_CA], True),
-        ([usage(signs_certificates=True)], True),
-    ],
-)
-def test_only_a_certificate_that_may_sign_is_used_as_the_ca(tmp_path, extensions, accepted):
-    file = tmp_path / "tls" / "ca.crt"
+def netscape_type(bits):
+    oid = x509.ObjectIdentifier("2.16.840.1.113730.1.1")
+    return x509.UnrecognizedExtension(oid, bytes([3, 2, 0, bits]))
+
+
+def sign_the_ca_again(folder, extensions):
+    """Give it these extensions in place of its basic constraints and key usage."""
+    file = folder / "tls" / "ca.crt"
     key = load_pem_private_key(file.with_suffix(".key").read_bytes(), None)
     ca = x509.load_pem_x509_certificate(file.read_bytes())
     dates = ca.not_valid_before_utc, ca.not_valid_after_utc
@@ -166,6 +169,32 @@ def test_only_a_certificate_that_may_sign_is_used_as_the_ca(tmp_path, extensions
     for extension in (*names, *extensions):
         builder = builder.add_extension(extension, critical=False)
     file.write_bytes(builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
+
+
+@pytest.mark.parametrize(
+    ("extensions", "accepted"),
+    [
+        ([], False),
+        ([IS_CA, usage(certificates=False)], False),
+        ([netscape_type(0x80)], False),
+        ([IS_CA], True),
+        ([usage()], True),
+        ([netscape_type(0x04)], True),
+    ],
+)
+def test_only_a_certificate_that_may_sign_is_used_as_the_ca(tmp_path, extensions, accepted):
+    sign_the_ca_again(tmp_path, extensions)
     ran = run_ctl("tls", "issue", "1")
     assert ran.code == (0 if accepted else 2)
     assert ("is not the certificate of a CA" in ran.err) is not accepted
+    (shown,) = raftctl("tls", "show", "tls/ca.crt")["certificates"]
+    assert shown["authority"] is (accepted or IS_CA in extensions)
+
+
+def test_no_list_is_made_by_a_ca_that_may_not_sign_it(tmp_path):
+    sign_the_ca_again(tmp_path, [IS_CA, usage(lists=False)])
+    hosts(1)
+    ran = run_ctl("tls", "revoke", "--node", "1", "--yes")
+    assert ran.code == 2
+    assert "may not sign revocation lists" in ran.err
+    assert not (tmp_path / "tls" / "ca.crl").exists()
