@@ -232,7 +232,8 @@ def revoke(authority: Path, files: Sequence[Path], nodes: Collection[int] = ()) 
         raise CtlError(
             "USAGE",
             f"the CA in {authority} may not sign revocation lists, so no node would accept one.",
-            hint="replace the CA, or sign its certificate again with the key usage cRLSign",
+            hint="replace the CA; or sign its certificate again with the key usage cRLSign, and "
+            "give the new ca.crt to every node",
         )
     crl_file = authority / "ca.crl"
     now = datetime.now(UTC)
@@ -428,7 +429,8 @@ def _may_sign(certificate: x509.Certificate) -> bool:
     if allowed:
         return all(allowed)
     types = [value.public_bytes() for value in values if value.oid == _NETSCAPE_TYPE]
-    return any(bits and bits[-1] & _NETSCAPE_SSL_CA for bits in types)
+    # A bit string in DER: its tag, its length, the number of unused bits, and the bits.
+    return any(len(der) > 3 and der[3] & _NETSCAPE_SSL_CA for der in types)
 
 
 def _issuer_id(signer: x509.Certificate) -> x509.AuthorityKeyIdentifier:

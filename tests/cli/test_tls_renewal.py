@@ -153,9 +153,9 @@ def usage(*, certificates=True, lists=True):
     return x509.KeyUsage(True, False, False, False, False, certificates, lists, False, False)
 
 
-def netscape_type(bits):
+def netscape_type(*bits):
     oid = x509.ObjectIdentifier("2.16.840.1.113730.1.1")
-    return x509.UnrecognizedExtension(oid, bytes([3, 2, 0, bits]))
+    return x509.UnrecognizedExtension(oid, bytes([3, 1 + len(bits), 0, *bits]))
 
 
 def sign_the_ca_again(folder, extensions):
@@ -180,6 +180,7 @@ def sign_the_ca_again(folder, extensions):
         ([IS_CA], True),
         ([usage()], True),
         ([netscape_type(0x04)], True),
+        ([netscape_type(0x04, 0)], True),
     ],
 )
 def test_only_a_certificate_that_may_sign_is_used_as_the_ca(tmp_path, extensions, accepted):
@@ -197,4 +198,5 @@ def test_no_list_is_made_by_a_ca_that_may_not_sign_it(tmp_path):
     ran = run_ctl("tls", "revoke", "--node", "1", "--yes")
     assert ran.code == 2
     assert "may not sign revocation lists" in ran.err
+    assert "give the new ca.crt to every node" in ran.err
     assert not (tmp_path / "tls" / "ca.crl").exists()
