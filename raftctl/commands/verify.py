@@ -62,7 +62,9 @@ def verify(session: Session) -> None:
             reply,
             "CHECK_FAILED",
             in_lines("not all members could be compared", *reasons),
-            "the others agree; repeat the command when all members answer",
+            "the others agree; repeat the command when all members answer. Before you replace one,"
+            " run raftctl health: it says if its data is known to differ, and that may be the right"
+            " data",
         )
     out = session.out
 

@@ -76,6 +76,9 @@ def test_a_copy_of_a_wrong_state_does_not_outvote_the_last_sound_member():
         cluster[1].kill()
         cluster[2].start()
         wait_for("node 2 to serve", lambda: serves(cluster[2]))
+        # The two that run agree, which must not be taken for a reason to replace node 1.
+        assert "raftctl health" in raftctl("verify", node=cluster[3], expect=7)["hint"]
+        assert "the data of node 1 differs" in on(cluster[3], "health").out
         cluster.start(1)
         wait_for_dispute(*cluster.nodes.values())
         cluster.restart(2)
