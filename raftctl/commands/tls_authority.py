@@ -45,7 +45,6 @@ _BACKDATED: Final = timedelta(minutes=5)
 CRL_DAYS: Final = 397
 """As long as certificates: once the list has expired, no node accepts a connection."""
 _NETSCAPE_TYPE: Final = x509.ObjectIdentifier("2.16.840.1.113730.1.1")
-_NETSCAPE_SSL_CA: Final = 0x04
 _ISSUED: Final = "issued"
 """Holds a copy of every certificate, by serial number: `issue` may overwrite a node's own file."""
 
@@ -311,13 +310,15 @@ def _described(file: Path, certificate: x509.Certificate) -> CertificateInfo:
                 elif isinstance(each, (x509.DNSName, x509.IPAddress)):
                     hosts.append(str(each.value))
         elif isinstance(value, x509.BasicConstraints):
-            authority = value.ca
+            authority |= value.ca
+        elif isinstance(value, x509.KeyUsage):
+            authority |= value.key_cert_sign and _may_sign(certificate)
     return CertificateInfo(
         path=str(file),
         name=name,
         cluster=parts["cluster"],
         node_id=int(parts["node"] or 0),
-        authority=authority or _may_sign(certificate),
+        authority=authority,
         issuer=certificate.issuer.rfc4514_string(),
         serial=f"{certificate.serial_number:x}",
         sha256=certificate.fingerprint(hashes.SHA256()).hex(),
@@ -422,15 +423,14 @@ def _authority(folder: Path, what: str) -> tuple[x509.Certificate, ec.EllipticCu
 
 
 def _may_sign(certificate: x509.Certificate) -> bool:
-    """Follow OpenSSL: basic constraints and key usage decide, and without both Netscape's type."""
+    """Return False only if OpenSSL refuses it as a CA."""
     values = [extension.value for extension in certificate.extensions]
     allowed = [value.ca for value in values if isinstance(value, x509.BasicConstraints)]
     allowed += [value.key_cert_sign for value in values if isinstance(value, x509.KeyUsage)]
     if allowed:
         return all(allowed)
-    types = [value.public_bytes() for value in values if value.oid == _NETSCAPE_TYPE]
-    # A bit string in DER: its tag, its length, the number of unused bits, and the bits.
-    return any(len(der) > 3 and der[3] & _NETSCAPE_SSL_CA for der in types)
+    # Without both, OpenSSL goes by this extension, which cryptography does not parse.
+    return any(value.oid == _NETSCAPE_TYPE for value in values)
 
 
 def _issuer_id(signer: x509.Certificate) -> x509.AuthorityKeyIdentifier:

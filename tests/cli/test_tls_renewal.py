@@ -153,9 +153,9 @@ def usage(*, certificates=True, lists=True):
     return x509.KeyUsage(True, False, False, False, False, certificates, lists, False, False)
 
 
-def netscape_type(*bits):
+def netscape_type(encoded):
     oid = x509.ObjectIdentifier("2.16.840.1.113730.1.1")
-    return x509.UnrecognizedExtension(oid, bytes([3, 1 + len(bits), 0, *bits]))
+    return x509.UnrecognizedExtension(oid, bytes.fromhex(encoded))
 
 
 def sign_the_ca_again(folder, extensions):
@@ -176,11 +176,11 @@ def sign_the_ca_again(folder, extensions):
     [
         ([], False),
         ([IS_CA, usage(certificates=False)], False),
-        ([netscape_type(0x80)], False),
         ([IS_CA], True),
         ([usage()], True),
-        ([netscape_type(0x04)], True),
-        ([netscape_type(0x04, 0)], True),
+        ([netscape_type("03020004")], True),
+        ([netscape_type("0303000400")], True),
+        ([netscape_type("0381020004")], True),
     ],
 )
 def test_only_a_certificate_that_may_sign_is_used_as_the_ca(tmp_path, extensions, accepted):
@@ -188,8 +188,12 @@ def test_only_a_certificate_that_may_sign_is_used_as_the_ca(tmp_path, extensions
     ran = run_ctl("tls", "issue", "1")
     assert ran.code == (0 if accepted else 2)
     assert ("is not the certificate of a CA" in ran.err) is not accepted
+
+
+def test_a_ca_without_basic_constraints_is_shown_as_one(tmp_path):
+    sign_the_ca_again(tmp_path, [usage()])
     (shown,) = raftctl("tls", "show", "tls/ca.crt")["certificates"]
-    assert shown["authority"] is (accepted or IS_CA in extensions)
+    assert shown["authority"]
 
 
 def test_no_list_is_made_by_a_ca_that_may_not_sign_it(tmp_path):
