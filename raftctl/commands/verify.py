@@ -62,9 +62,10 @@ def verify(session: Session) -> None:
             reply,
             "CHECK_FAILED",
             in_lines("not all members could be compared", *reasons),
-            "the others agree; repeat the command when all members answer. Before you replace one,"
-            " run raftctl health: it says if its data is known to differ, and that may be the right"
-            " data",
+            "the others agree; repeat the command when all members answer; an absent member may "
+            "have the only right data, so before you replace it, look for a difference in raftctl "
+            "health on each member and in raftctl offline info on its data directory, and keep "
+            "that directory",
         )
     out = session.out
 
