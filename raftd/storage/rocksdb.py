@@ -32,7 +32,7 @@ from typing import Final, NoReturn
 import rocksdict
 
 from raftd.storage import wal
-from raftd.storage.bounds import SIDE_BOUNDS, check_wal_position, recorded_position
+from raftd.storage.bounds import check_wal_position
 from raftd.storage.damage import clear_damage, is_damage, is_io_error, record_damage, refuse_damaged
 from raftd.storage.data_dir import (
     DB_DIR,
@@ -65,7 +65,8 @@ from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
 from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions, pinned_in, sizes_for
 from raftd.storage.scan_guard import PINNED_SHARE_MAX
-from raftd.storage.sync_mark import SyncMark, read_sync_mark
+from raftd.storage.sync_mark import SyncMark
+from raftd.storage.wal_extent import newest_wal, recorded_wal, synced_sequence
 from raftwire._folders import sync_dir, sync_parents
 
 _KEYS: Final = "rocksdb.estimate-num-keys"
@@ -161,7 +162,7 @@ class RocksStore:
         self.torn_bytes = 0 if torn is None else torn.size
         # A store that is only read shows the mark that a start would write.
         self._shows_incomplete = read_only and torn is not None and not torn.never_synced
-        wal_found = _newest_wal(self._db_path)
+        wal_found = newest_wal(self._db_path)
         options = options_for(None, create=create)
         if torn is not None and read_only:
             options.set_wal_recovery_mode(rocksdict.DBRecoveryMode.point_in_time())
@@ -436,7 +437,7 @@ class RocksStore:
         """Return the newest sequence number, and the number of the newest WAL file."""
         self._check_open()
         try:
-            return Position(self._db.latest_sequence_number(), _newest_wal(self._db_path))
+            return Position(self._db.latest_sequence_number(), newest_wal(self._db_path))
         except OSError as error:
             self._read_failed(error)
 
@@ -649,11 +650,6 @@ def _open_database(
             raise error from error.__cause__
 
 
-def _newest_wal(db_path: Path) -> int:
-    """Return the number of the newest WAL file; 0 if there is none."""
-    return max((int(file.stem) for file in wal.wal_files(db_path)), default=0)
-
-
 def read_manifest(data_dir: Path) -> wal.Manifest:
     """Read the WAL information in RocksDB's manifest, without reading the WAL."""
     options = options_for(None)
@@ -670,16 +666,6 @@ def read_manifest(data_dir: Path) -> wal.Manifest:
         )
 
 
-def synced_sequence(data_dir: Path) -> int:
-    """Return a sequence number up to which all writes are known to have been durable."""
-    return max(read_sync_mark(data_dir), _recorded(data_dir).sequence)
-
-
-def _recorded(data_dir: Path) -> Position:
-    file = data_dir / f"{SIDE_BOUNDS}.json"
-    return recorded_position(file.read_bytes() if exists(file) else b"")
-
-
 def _torn_tail(data_dir: Path) -> wal.Tail | None:
     """Return the torn tail of the WAL, if there is one; raise if synced writes are lost.
 
@@ -694,5 +680,5 @@ def _torn_tail(data_dir: Path) -> wal.Tail | None:
             f"the write-ahead log {tail.file} is damaged: the record at byte {tail.offset} cannot"
             f" be read, and {tail.damage}"
         )
-    check_wal_position(Position(sequence, _newest_wal(db_path)), _recorded(data_dir), synced)
+    check_wal_position(Position(sequence, newest_wal(db_path)), recorded_wal(data_dir), synced)
     return tail

@@ -16,8 +16,9 @@ from raftd.storage import wal
 from raftd.storage.data_dir import DB_DIR, cannot_open
 from raftd.storage.host_faults import host_fault
 from raftd.storage.kvstore import NOT_SALVAGEABLE, ColumnFamily, CorruptionError
-from raftd.storage.rocksdb import RocksStore, read_manifest, synced_sequence
+from raftd.storage.rocksdb import RocksStore, read_manifest
 from raftd.storage.rocksdb_options import options_for
+from raftd.storage.wal_extent import lacks_recorded_wal, synced_sequence
 from raftwire.limits import MIB
 
 _PAGE: Final = 4096
@@ -52,7 +53,7 @@ class DamagedStore:
         self.repaired: list[str] = []
         self.lost: list[str] = []
         self.holes: list[Hole] = []
-        self.wal_is_cut = False
+        self.wal_is_cut = lacks_recorded_wal(data_dir)
         self._work = work
         self._copy = work / "copy"
         self._damaged_tables: set[str] = set()
@@ -78,7 +79,7 @@ class DamagedStore:
             _flip(tail.file, tail.flipped)
             self.repaired.append(f"one bit at byte {tail.flipped.offset} of {tail.file.name}")
             sequence, tail = wal.inspect(db_path, manifest, 0)
-        self.wal_is_cut = sequence < synced or (tail is not None and bool(tail.damage))
+        self.wal_is_cut |= sequence < synced or (tail is not None and bool(tail.damage))
         if tail is None:
             return
         if tail.damage == wal.FLUSHED_LATER:

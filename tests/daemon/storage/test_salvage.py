@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from raftd.storage.identity import decode_json, encode_json
 from raftd.storage.kvstore import ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore
@@ -124,6 +125,20 @@ def test_a_damaged_wal_loses_the_writes_from_there_on(cluster):
     overwrite(cluster[1].data_dir, "*.log", b"k125", invert)
     done, missing = salvage(cluster)
     assert missing == [key for key in VALUES if key >= b"k125"]
+    assert done["lost"] == [f"all writes after log index {done['last_index']}"]
+
+
+def test_a_missing_wal_is_reported_without_the_sync_mark(cluster):
+    data_dir = cluster[1].data_dir
+    for file in (*(data_dir / "db").glob("*.log"), data_dir / "synced"):
+        file.unlink()
+    # As if the node had written nothing yet when it last recorded its bounds.
+    bounds = data_dir / "bounds.json"
+    bounds.write_bytes(
+        encode_json({**decode_json(bounds.read_bytes(), bounds.name), "sequence": 0})
+    )
+    done, missing = salvage(cluster)
+    assert len(missing) == IN_WAL
     assert done["lost"] == [f"all writes after log index {done['last_index']}"]
 
 
