@@ -674,7 +674,10 @@ def _torn_tail(data_dir: Path) -> wal.Tail | None:
     """
     db_path = data_dir / DB_DIR
     synced = synced_sequence(data_dir)
-    sequence, tail = wal.inspect(db_path, read_manifest(data_dir), synced)
+    manifest = read_manifest(data_dir)
+    if wal.lacks_start(db_path, manifest):
+        raise CorruptionError(f"the oldest file of the write-ahead log in {db_path} is gone")
+    sequence, tail = wal.inspect(db_path, manifest, synced)
     if tail is not None and tail.damage:
         raise CorruptionError(
             f"the write-ahead log {tail.file} is damaged: the record at byte {tail.offset} cannot"

@@ -96,6 +96,25 @@ def wal_files(db_path: Path) -> list[Path]:
     return sorted(found, key=lambda file: int(file.stem))
 
 
+def lacks_start(db_path: Path, manifest: Manifest) -> bool:
+    """Return whether the oldest file that the tables do not replace is gone, and a later one left.
+
+    RocksDB replays the files that it finds. The sequence numbers do not show the gap either, once
+    another column family has been flushed beyond it.
+
+    A flush sets `Manifest.first_file` to the number of a file. An opening sets it to an unused
+    number, and then creates a WAL file and, with a higher number, a manifest. So a file that is
+    older than the manifest passes, also in the rare case that its size has renewed the manifest.
+    """
+    numbers = (int(file.stem) for file in wal_files(db_path))
+    oldest = min((number for number in numbers if number >= manifest.first_file), default=0)
+    return oldest > max(manifest.first_file, _manifest_number(db_path))
+
+
+def _manifest_number(db_path: Path) -> int:
+    return int((db_path / "CURRENT").read_bytes().removeprefix(b"MANIFEST-"))
+
+
 def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
     """Find the end of the readable WAL, and classify the bytes after it.
 
