@@ -23,9 +23,11 @@ from raftd.snapshot.format import FAMILIES, SnapshotHeader
 from raftd.snapshot.install import put_records
 from raftd.state_machine.kv.records import KEY, KEY_END
 from raftd.storage import keys
+from raftd.storage.bounds import SIDE_BOUNDS, Bounds, checked_bounds
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.data_dir import DB_DIR, bytes_in, exists
-from raftd.storage.identity import SIDE_IDENTITY, Identity
+from raftd.storage.identity import SIDE_IDENTITY, Identity, IdentityError
+from raftd.storage.incomplete import SIDE_INCOMPLETE
 from raftd.storage.kvstore import (
     NOT_SALVAGEABLE,
     ColumnFamily,
@@ -38,6 +40,7 @@ from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore, Hole
 from raftd.storage.standing import Standing, standing_in
 from raftd.storage.timeline import TimelineState
+from raftd.storage.wal_extent import recorded_wal
 from raftd.telemetry.timing import now_ms
 from raftwire.envelope import CONTROL, pack_origin
 from raftwire.limits import MIB
@@ -90,6 +93,7 @@ class _Salvage:
     """Copies the records of a damaged store to a new one."""
 
     def __init__(self, source: Path, damaged: DamagedStore) -> None:
+        self._source = source
         self._damaged = damaged
         self._lost = list(damaged.lost)
         self._records = 0
@@ -211,9 +215,22 @@ class _Salvage:
         except CorruptionError:
             cut = True
         hard_state = self._meta(keys.HARD_STATE, HardState.FromString) or HardState()
-        if cut or hard_state.commit > index:
+        if cut or hard_state.commit > index or self._may_be_behind(hard_state, applied):
             self._lost.append(f"all writes after log index {index}")
         return index, term
+
+    def _may_be_behind(self, hard_state: HardState, applied: AppliedState) -> bool:
+        """Return whether a start would doubt that the store has all that it had acknowledged."""
+        opens = self._meta(keys.OPENS, int.from_bytes) or 0
+        commit = max(hard_state.commit, applied.index)
+        file = self._source / f"{SIDE_BOUNDS}.json"
+        wal = recorded_wal(self._source)  # `DamagedStore` has compared these two.
+        found = Bounds(hard_state.term, hard_state.vote, commit, opens, wal.sequence, wal.wal)
+        try:
+            checked_bounds(file.read_bytes() if exists(file) else None, found)
+        except (IdentityError, CorruptionError):
+            return True
+        return exists(self._source / f"{SIDE_INCOMPLETE}.json")
 
 
 def _put_entry(kv: KeyValueStore, entry: Entry) -> None:

@@ -41,7 +41,11 @@ class Bounds:
 
 def load_bounds(kv: KeyValueStore, found: Bounds) -> Bounds:
     """Return the recorded bounds; raise IdentityError if ``found`` is behind them."""
-    data = kv.side_read(SIDE_BOUNDS)
+    return checked_bounds(kv.side_read(SIDE_BOUNDS), found)
+
+
+def checked_bounds(data: bytes | None, found: Bounds) -> Bounds:
+    """As `load_bounds`, for the contents of bounds.json; None: the file is gone."""
     if data is None:
         raise MissingMeta(
             in_lines(

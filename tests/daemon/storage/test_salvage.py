@@ -10,6 +10,7 @@ import sys
 import pytest
 
 from raftd.storage.identity import decode_json, encode_json
+from raftd.storage.incomplete import TERM_UNKNOWN
 from raftd.storage.kvstore import ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore
@@ -128,17 +129,38 @@ def test_a_damaged_wal_loses_the_writes_from_there_on(cluster):
     assert done["lost"] == [f"all writes after log index {done['last_index']}"]
 
 
-def test_a_missing_wal_is_reported_without_the_sync_mark(cluster):
+@pytest.mark.parametrize(
+    ("log", "bounds"),
+    [
+        ("gone", "intact"),
+        ("empty", "intact"),
+        ("zeroed end", "intact"),
+        ("gone", "gone"),
+        ("gone", "damaged"),
+    ],
+)
+def test_a_loss_in_the_wal_is_reported_without_the_sync_mark(cluster, log, bounds):
     data_dir = cluster[1].data_dir
-    for file in (*(data_dir / "db").glob("*.log"), data_dir / "synced"):
+    (data_dir / "synced").unlink()
+    (file,) = (data_dir / "db").glob("*.log")
+    data = file.read_bytes()
+    file.write_bytes(data[:4096].ljust(len(data), b"\0") if log == "zeroed end" else b"")
+    if log == "gone":
         file.unlink()
-    # As if the node had written nothing yet when it last recorded its bounds.
-    bounds = data_dir / "bounds.json"
-    bounds.write_bytes(
-        encode_json({**decode_json(bounds.read_bytes(), bounds.name), "sequence": 0})
-    )
+    # As on a follower that has seen no new term since its start.
+    file = data_dir / "bounds.json"
+    recorded = decode_json(file.read_bytes(), file.name) | {"sequence": 0, "term": 0, "commit": 0}
+    file.write_bytes(encode_json(recorded) if bounds == "intact" else b"{")
+    if bounds == "gone":
+        file.unlink()
     done, missing = salvage(cluster)
-    assert len(missing) == IN_WAL
+    assert missing
+    assert done["lost"] == [f"all writes after log index {done['last_index']}"]
+
+
+def test_the_mark_of_an_incomplete_log_is_reported(cluster):
+    (cluster[1].data_dir / "incomplete.json").write_bytes(TERM_UNKNOWN)
+    done, _ = salvage(cluster)
     assert done["lost"] == [f"all writes after log index {done['last_index']}"]
 
 

@@ -4,6 +4,7 @@ import errno
 import os
 import random
 import shutil
+from contextlib import closing
 from itertools import pairwise
 
 import pytest
@@ -14,6 +15,7 @@ from raftd.storage.damage import clear_damage
 from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, StoreReadError
 from raftd.storage.rocksdb import RocksStore, read_manifest
+from raftd.storage.rocksdb_salvage import DamagedStore
 from raftd.storage.sync_mark import SYNC_MARK_FILE
 
 STATE = ColumnFamily.STATE
@@ -116,6 +118,54 @@ def test_a_newer_file_is_not_replayed_after_the_lost_end_of_an_older_one(store, 
     shutil.copy(newest_wal(store.data_dir), copy / "db")
     os.truncate(copy / "db" / older.name, durable + cut)
     assert keys_in(copy) == list(range(SYNCED))
+
+
+def start_another_file(store, number):
+    """Flush one family. The WAL files stay, because another has writes that are only in them."""
+    batch = store.new_batch()
+    batch.put(ColumnFamily.LOG, b"%04d" % number, b"entry")
+    store.write(batch)
+    store._tables[ColumnFamily.LOG].flush()
+    put(store, number, 200)
+    store.sync()
+
+
+@pytest.mark.parametrize("past", ["new", "reopened", "flushed"])
+@pytest.mark.parametrize("gone", [1, 2])
+def test_the_loss_of_the_oldest_files_is_refused_and_reported(store, tmp_path, past, gone):
+    if past == "flushed":
+        store._tables[STATE].flush()
+    with closing(RocksStore.open(crash(store)) if past == "reopened" else store) as used:
+        put(used, SYNCED, 200)
+        for number in (SYNCED + 1, SYNCED + 2):
+            start_another_file(used, number)
+        copy = shutil.copytree(used.data_dir, tmp_path / "copy")
+    assert len(keys_in(shutil.copytree(copy, tmp_path / "intact"))) == SYNCED + 3
+    for file in wal.wal_files(copy / "db")[:gone]:
+        file.unlink()
+    with pytest.raises(CorruptionError, match="oldest file of the write-ahead log"):
+        keys_in(copy)
+    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
+        assert "ANY record may be missing" in damaged.lost[0]
+
+
+def test_no_order_of_flushes_and_openings_looks_like_a_lost_file(tmp_path, rng):
+    for attempt in range(8):
+        store = RocksStore.create(tmp_path / str(attempt))
+        store.side_delete("initializing")
+        # Too few tables for a compaction, which would delete files while the manifest is read.
+        families = list(ColumnFamily)
+        for family in rng.sample(families, len(families)):
+            batch = store.new_batch()
+            batch.put(family, b"key", b"value")
+            store.write(batch)
+            for flushed in rng.sample(families, rng.randrange(3)):
+                store._tables[flushed].flush()
+            if rng.random() < 0.3:
+                store.close()
+                store = RocksStore.open(store.data_dir)
+            assert not wal.lacks_start(store.data_dir / "db", read_manifest(store.data_dir))
+        store.close()
 
 
 def test_an_obsolete_file_that_a_power_loss_brings_back_is_ignored(store):
