@@ -676,7 +676,7 @@ def _torn_tail(data_dir: Path) -> wal.Tail | None:
     synced = synced_sequence(data_dir)
     manifest = read_manifest(data_dir)
     if wal.lacks_start(db_path, manifest):
-        raise CorruptionError(f"the oldest file of the write-ahead log in {db_path} is gone")
+        raise CorruptionError(f"the start of the write-ahead log in {db_path} is lost")
     sequence, tail = wal.inspect(db_path, manifest, synced)
     if tail is not None and tail.damage:
         raise CorruptionError(

@@ -74,16 +74,16 @@ class DamagedStore:
     def _repair_wal(self, synced: int) -> None:
         """Repair flipped bits, and truncate the WAL at its first unreadable record."""
         db_path, manifest = self._copy / DB_DIR, read_manifest(self._copy)
-        if wal.lacks_start(db_path, manifest):
-            self.lost.append(
-                "the oldest file of the write-ahead log is gone, so ANY record may be missing or"
-                " outdated, and deleted ones may be back"
-            )
         sequence, tail = wal.inspect(db_path, manifest, 0)
         while tail is not None and tail.flipped is not None and len(self.repaired) < _FLIPS_MAX:
             _flip(tail.file, tail.flipped)
             self.repaired.append(f"one bit at byte {tail.flipped.offset} of {tail.file.name}")
             sequence, tail = wal.inspect(db_path, manifest, 0)
+        if wal.lacks_start(db_path, manifest):
+            self.lost.append(
+                "the start of the write-ahead log, which some tables are newer than: ANY record may"
+                " be missing or outdated, deleted ones may be back, and writes may be applied twice"
+            )
         self.wal_is_cut |= sequence < synced
         if tail is None:
             return

@@ -97,18 +97,36 @@ def wal_files(db_path: Path) -> list[Path]:
 
 
 def lacks_start(db_path: Path, manifest: Manifest) -> bool:
-    """Return whether the oldest file that the tables do not replace is gone, and a later one left.
+    """Return whether the oldest file that the tables do not replace is lost, but not a later one.
 
-    RocksDB replays the files that it finds. The sequence numbers do not show the gap either, once
-    another column family has been flushed beyond it.
-
-    A flush sets `Manifest.first_file` to the number of a file. An opening sets it to an unused
-    number, and then creates a WAL file and, with a higher number, a manifest. So a file that is
-    older than the manifest passes, also in the rare case that its size has renewed the manifest.
+    RocksDB replays the files that it finds. `inspect` does not see that gap either, once another
+    column family has been flushed beyond it.
     """
-    numbers = (int(file.stem) for file in wal_files(db_path))
-    oldest = min((number for number in numbers if number >= manifest.first_file), default=0)
-    return oldest > max(manifest.first_file, _manifest_number(db_path))
+    files = _live_files(db_path, manifest)
+    if not files:
+        return False
+    # A flush sets `first_file` to the number of a file. An opening sets it to an unused number, and
+    # then creates a WAL file and, with a higher number, a manifest. So a file that is older than
+    # the manifest passes, also in the rare case that its size has renewed the manifest.
+    if int(files[0].stem) > max(manifest.first_file, _manifest_number(db_path)):
+        return True
+    if len(files) == 1 or _first_sequence(files[0]) is not None:
+        return False
+    # RocksDB closes no empty file, and syncs a closed one before any of its writes is in a table.
+    following = next(filter(None, map(_first_sequence, files[1:])), None)
+    return following is not None and following <= manifest.sequence + 1
+
+
+def _live_files(db_path: Path, manifest: Manifest) -> list[Path]:
+    return [file for file in wal_files(db_path) if int(file.stem) >= manifest.first_file]
+
+
+def _first_sequence(file: Path) -> int | None:
+    """Return the sequence number of the first batch in a file; None if that is not intact."""
+    try:
+        return _read_batch(file.read_bytes(), 0, verify=True)[0]
+    except _Unreadable:
+        return None
 
 
 def _manifest_number(db_path: Path) -> int:
@@ -122,7 +140,7 @@ def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
         synced: Writes up to this sequence number are known to have been durable. RocksDB checks
             their checksums when it opens, much faster than this module could.
     """
-    files = [file for file in wal_files(db_path) if int(file.stem) >= manifest.first_file]
+    files = _live_files(db_path, manifest)
     sequence: int | None = None
     for position, file in enumerate(files):
         data = file.read_bytes()

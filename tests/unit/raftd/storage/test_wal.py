@@ -131,8 +131,8 @@ def start_another_file(store, number):
 
 
 @pytest.mark.parametrize("past", ["new", "reopened", "flushed"])
-@pytest.mark.parametrize("gone", [1, 2])
-def test_the_loss_of_the_oldest_files_is_refused_and_reported(store, tmp_path, past, gone):
+@pytest.mark.parametrize("loss", ["one gone", "two gone", "emptied", "zeroed", "cut"])
+def test_the_loss_of_the_oldest_files_is_refused_and_reported(store, tmp_path, past, loss):
     if past == "flushed":
         store._tables[STATE].flush()
     with closing(RocksStore.open(crash(store)) if past == "reopened" else store) as used:
@@ -141,12 +141,38 @@ def test_the_loss_of_the_oldest_files_is_refused_and_reported(store, tmp_path, p
             start_another_file(used, number)
         copy = shutil.copytree(used.data_dir, tmp_path / "copy")
     assert len(keys_in(shutil.copytree(copy, tmp_path / "intact"))) == SYNCED + 3
-    for file in wal.wal_files(copy / "db")[:gone]:
-        file.unlink()
-    with pytest.raises(CorruptionError, match="oldest file of the write-ahead log"):
+    first, second, *_ = wal.wal_files(copy / "db")
+    if loss == "zeroed":
+        change(first, 0, bytes(512))
+    elif loss in ("emptied", "cut"):
+        os.truncate(first, 0 if loss == "emptied" else 10)
+    else:
+        first.unlink()
+    if loss == "two gone":
+        second.unlink()
+    with pytest.raises(CorruptionError, match="start of the write-ahead log"):
         keys_in(copy)
     with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
         assert "ANY record may be missing" in damaged.lost[0]
+
+
+def test_a_flipped_bit_at_the_start_of_the_oldest_file_is_repaired(store, tmp_path):
+    start_another_file(store, SYNCED)
+    copy = crash(store)
+    flip(wal.wal_files(copy / "db")[0], 100, 4)
+    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
+        assert (len(damaged.repaired), damaged.lost, damaged.wal_is_cut) == (1, [], False)
+
+
+def test_an_oldest_file_that_was_never_synced_may_be_empty(store):
+    store.flush()
+    put(store, SYNCED, 200)
+    copy = crash(store)
+    store.flush()
+    put(store, SYNCED + 1, 200)
+    os.truncate(newest_wal(copy), 0)
+    shutil.copy(newest_wal(store.data_dir), copy / "db")
+    assert keys_in(copy) == list(range(SYNCED))
 
 
 def test_no_order_of_flushes_and_openings_looks_like_a_lost_file(tmp_path, rng):
