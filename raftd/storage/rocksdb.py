@@ -658,11 +658,9 @@ def read_manifest(data_dir: Path) -> wal.Manifest:
         db_path = data_dir / DB_DIR
         database = _open_database(db_path, options, MemoryBudget(), cleanup, read_only=True)
         cleanup.callback(database.close)
-        flushed = (Path(table["name"]) for table in database.live_files() if table["level"] == 0)
         return wal.Manifest(
             first_file=database.property_int_value("rocksdb.min-log-number-to-keep") or 0,
             sequence=database.latest_sequence_number(),
-            newest_flush=max((int(table.stem) for table in flushed), default=0),
         )
 
 

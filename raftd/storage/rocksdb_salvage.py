@@ -79,9 +79,11 @@ class DamagedStore:
             _flip(tail.file, tail.flipped)
             self.repaired.append(f"one bit at byte {tail.flipped.offset} of {tail.file.name}")
             sequence, tail = wal.inspect(db_path, manifest, 0)
-        if wal.lacks_start(db_path, manifest):
+        if wal.lacks_start(db_path, manifest) or (
+            tail is not None and wal.has_unreadable_start(db_path, manifest)
+        ):
             self.lost.append(
-                "the start of the write-ahead log, which some tables are newer than: ANY record may"
+                "the start of the write-ahead log, and some tables may be newer: ANY record may"
                 " be missing or outdated, deleted ones may be back, and writes may be applied twice"
             )
         self.wal_is_cut |= sequence < synced

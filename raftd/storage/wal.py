@@ -78,9 +78,8 @@ class Manifest:
     """Information about the WAL from RocksDB's manifest."""
 
     first_file: int  # WAL files with lower numbers are obsolete.
-    sequence: int  # The last sequence number at the manifest's last change.
-    # The number of the newest table that a flush wrote. A flush syncs all closed WAL files first.
-    newest_flush: int
+    # The newest write that a flush has put into a table. It synced the WAL up to there first.
+    sequence: int
 
 
 class _Unreadable(Exception):
@@ -110,11 +109,20 @@ def lacks_start(db_path: Path, manifest: Manifest) -> bool:
     # the manifest passes, also in the rare case that its size has renewed the manifest.
     if int(files[0].stem) > max(manifest.first_file, _manifest_number(db_path)):
         return True
-    if len(files) == 1 or _first_sequence(files[0]) is not None:
+    if not has_unreadable_start(db_path, manifest):
         return False
     # RocksDB closes no empty file, and syncs a closed one before any of its writes is in a table.
     following = next(filter(None, map(_first_sequence, files[1:])), None)
     return following is not None and following <= manifest.sequence + 1
+
+
+def has_unreadable_start(db_path: Path, manifest: Manifest) -> bool:
+    """Return whether the oldest of several files has no intact first batch.
+
+    Nothing then shows whether the tables have writes of that file.
+    """
+    files = _live_files(db_path, manifest)
+    return len(files) > 1 and _first_sequence(files[0]) is None
 
 
 def _live_files(db_path: Path, manifest: Manifest) -> list[Path]:
@@ -144,7 +152,7 @@ def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
     sequence: int | None = None
     for position, file in enumerate(files):
         data = file.read_bytes()
-        offset, after_gap = 0, False
+        offset = 0
         try:
             while offset < len(data):
                 first, count, end = _read_batch(data, offset, verify=False)
@@ -155,17 +163,14 @@ def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
                     offset == 0
                     and first > (manifest.sequence if sequence is None else sequence) + 1
                 ):
-                    after_gap = True  # The end of the previous file is missing.
-                    raise _Unreadable(0)
+                    raise _Unreadable(0)  # The end of the previous file is missing.
                 sequence, offset = first + count - 1, end
         except _Unreadable as error:
             complete = manifest.sequence if sequence is None else sequence
             damage, flipped = _diagnose(data, error.offset, sequence, synced)
-            # The file after the incomplete one, if any. Its own first record may be torn.
-            successors = files[position + (not after_gap) :][:1] if sequence is not None else []
             if complete < synced:
                 damage = "it had been flushed to the disk"
-            elif any(int(later.stem) < manifest.newest_flush for later in successors):
+            elif complete < manifest.sequence:
                 damage = FLUSHED_LATER
             later_files = tuple(files[position + 1 :])
             size = len(data) - offset + sum(later.stat().st_size for later in later_files)

@@ -175,6 +175,28 @@ def test_an_oldest_file_that_was_never_synced_may_be_empty(store):
     assert keys_in(copy) == list(range(SYNCED))
 
 
+def test_salvage_doubts_the_tables_if_nothing_of_the_oldest_file_is_read(store, tmp_path):
+    batch = store.new_batch()
+    batch.put(ColumnFamily.LOG, b"key", b"entry")
+    store.write(batch)
+    put(store, SYNCED, 200)  # The last write of the file is in no table.
+    store._tables[ColumnFamily.LOG].flush()
+    put(store, SYNCED + 1, 200)
+    copy = crash(store)
+    os.truncate(wal.wal_files(copy / "db")[0], 0)
+    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
+        assert "writes may be applied twice" in damaged.lost[0]
+
+
+def test_the_sequence_of_the_manifest_is_that_of_the_newest_write_in_a_table(store):
+    store.flush()
+    flushed = store.position().sequence
+    put(store, SYNCED, 200)
+    store._tables[STATE].set_options({"max_write_buffer_number": "5"})
+    store._tables[ColumnFamily.LOG].compact_range(None, None)
+    assert read_manifest(store.data_dir).sequence == flushed < store.position().sequence
+
+
 def test_no_order_of_flushes_and_openings_looks_like_a_lost_file(tmp_path, rng):
     for attempt in range(8):
         store = RocksStore.create(tmp_path / str(attempt))
@@ -308,7 +330,8 @@ def test_an_io_error_at_the_opening_is_not_damage(store, monkeypatch, name, word
 
 
 @pytest.mark.parametrize("fault", ["torn start of the new file", "lost end of the closed file"])
-def test_a_flush_vouches_only_for_the_files_that_were_closed_before_it(store, tmp_path, fault):
+@pytest.mark.parametrize("is_in_a_table", [False, True])
+def test_a_flush_vouches_only_for_the_writes_up_to_its_own(store, tmp_path, fault, is_in_a_table):
     ends = []
     for number in (SYNCED, SYNCED + 1, SYNCED + 2):
         ends.append(newest_wal(store.data_dir).stat().st_size)
@@ -317,8 +340,9 @@ def test_a_flush_vouches_only_for_the_files_that_were_closed_before_it(store, tm
     lost = fault.startswith("lost")
     (tmp_path / "000010.log").write_bytes(data[: ends[1] if lost else ends[2]])
     (tmp_path / "000020.log").write_bytes(data[ends[2] :] if lost else bytes(PAGE))
-    sequence = int.from_bytes(data[7:15], "little") - 1
-    manifest = wal.Manifest(first_file=10, sequence=sequence, newest_flush=21)
+    (tmp_path / "000021.log").write_bytes(b"")
+    readable = store.position().sequence - (2 if lost else 1)
+    manifest = wal.Manifest(first_file=10, sequence=readable + is_in_a_table)
     tail = wal.inspect(tmp_path, manifest, synced=0).tail
     assert (tail.file.name, tail.offset) == ("000020.log", 0)
-    assert tail.damage == (wal.FLUSHED_LATER if lost else "")
+    assert tail.damage == (wal.FLUSHED_LATER if is_in_a_table else "")
