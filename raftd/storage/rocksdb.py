@@ -682,4 +682,8 @@ def _torn_tail(data_dir: Path) -> wal.Tail | None:
             f" be read, and {tail.damage}"
         )
     check_wal_position(Position(sequence, newest_wal(db_path)), recorded_wal(data_dir), synced)
+    if sequence < manifest.sequence:
+        raise CorruptionError(
+            f"the write-ahead log in {db_path} ends before the writes that are in tables"
+        )
     return tail

@@ -86,17 +86,17 @@ class DamagedStore:
                 "the start of the write-ahead log, and some tables may be newer: ANY record may"
                 " be missing or outdated, deleted ones may be back, and writes may be applied twice"
             )
+        if sequence < manifest.sequence:
+            self.lost.append(
+                "the end of the write-ahead log, and some tables are newer than the damage: the"
+                " last writes may be kept in part, or be applied twice"
+            )
         self.wal_is_cut |= sequence < synced
         if tail is None:
             return
         # As at a start, which refuses such a tail or marks the log as incomplete.
         _, judged = wal.inspect(db_path, manifest, synced)
         self.wal_is_cut |= bool(tail.damage) or judged is None or not judged.never_synced
-        if tail.damage == wal.FLUSHED_LATER:
-            self.lost.append(
-                f"{tail.file.name} is damaged, and some tables are newer than the damage: the last"
-                " writes may be kept in part, or be applied twice"
-            )
         tail.drop()
 
     def get(self, family: ColumnFamily, key: bytes) -> bytes | None:

@@ -188,6 +188,21 @@ def test_salvage_doubts_the_tables_if_nothing_of_the_oldest_file_is_read(store, 
         assert "writes may be applied twice" in damaged.lost[0]
 
 
+def test_a_log_that_ends_between_records_before_a_table_does_is_refused(store, tmp_path):
+    end = newest_wal(store.data_dir).stat().st_size
+    mark = (store.data_dir / SYNC_MARK_FILE).read_bytes()
+    start_another_file(store, SYNCED)
+    copy = crash(store)
+    (copy / SYNC_MARK_FILE).write_bytes(mark)  # As a power loss can leave it.
+    first, second = wal.wal_files(copy / "db")
+    os.truncate(first, end)
+    os.truncate(second, 0)
+    with pytest.raises(CorruptionError, match="ends before the writes that are in tables"):
+        keys_in(copy)
+    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
+        assert "applied twice" in damaged.lost[0]
+
+
 def test_the_sequence_of_the_manifest_is_that_of_the_newest_write_in_a_table(store):
     store.flush()
     flushed = store.position().sequence
