@@ -237,7 +237,7 @@ def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> N
     if running:
         expect(identity, state_machine=machine)
     elif config.cluster_token or machine != identity.state_machine:
-        with closing(RocksStore.open_read_only(directory)) as store:
+        with closing(RocksStore.open_read_only(directory, stopped=True)) as store:
             try:
                 expect(identity, state_machine=machine)
                 expect_token(stored_token(store), config.cluster_token)
@@ -249,7 +249,7 @@ def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> N
 def _check_left_over(config: DaemonConfig, directory: Path, running: bool) -> Iterator[str]:
     if running or not exists(directory / f"{SIDE_REFUSED}.json"):
         return
-    with closing(RocksStore.open_read_only(directory)) as store:
+    with closing(RocksStore.open_read_only(directory, stopped=True)) as store:
         if reason := why_left_over(config, LogStore.open(readable(store), read_only=True)):
             yield reason
 
@@ -257,7 +257,7 @@ def _check_left_over(config: DaemonConfig, directory: Path, running: bool) -> It
 def _check_migration(config: DaemonConfig, directory: Path, running: bool) -> Iterator[str]:
     if config.max_cluster_version != 1 or running:
         return
-    with closing(RocksStore.open_read_only(directory)) as store:
+    with closing(RocksStore.open_read_only(directory, stopped=True)) as store:
         if is_earlier(store):
             yield (
                 f"--data-dir {directory} holds data of release 0.1a, which can only be migrated "

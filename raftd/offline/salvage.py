@@ -23,7 +23,7 @@ from raftd.snapshot.format import FAMILIES, SnapshotHeader
 from raftd.snapshot.install import put_records
 from raftd.state_machine.kv.records import KEY, KEY_END
 from raftd.storage import keys
-from raftd.storage.bounds import SIDE_BOUNDS, Bounds, checked_bounds
+from raftd.storage.bounds import bounds_of, checked_bounds
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.data_dir import DB_DIR, bytes_in, exists
 from raftd.storage.identity import SIDE_IDENTITY, Identity, IdentityError
@@ -40,7 +40,6 @@ from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore, Hole
 from raftd.storage.standing import Standing, standing_in
 from raftd.storage.timeline import TimelineState
-from raftd.storage.wal_extent import recorded_wal
 from raftd.telemetry.timing import now_ms
 from raftwire.envelope import CONTROL, pack_origin
 from raftwire.limits import MIB
@@ -222,12 +221,10 @@ class _Salvage:
     def _may_be_behind(self, hard_state: HardState, applied: AppliedState) -> bool:
         """Return whether a start would doubt that the store has all that it had acknowledged."""
         opens = self._meta(keys.OPENS, int.from_bytes) or 0
-        commit = max(hard_state.commit, applied.index)
-        file = self._source / f"{SIDE_BOUNDS}.json"
-        wal = recorded_wal(self._source)  # `DamagedStore` has compared these two.
-        found = Bounds(hard_state.term, hard_state.vote, commit, opens, wal.sequence, wal.wal)
+        position = self._damaged.expected.recorded  # `DamagedStore` has checked the WAL.
+        found = bounds_of(hard_state, applied.index, opens, position)
         try:
-            checked_bounds(file.read_bytes() if exists(file) else None, found)
+            checked_bounds(self._damaged.read_bounds(), found)
         except (IdentityError, CorruptionError):
             return True
         return exists(self._source / f"{SIDE_INCOMPLETE}.json")

@@ -10,8 +10,10 @@ reveals a missing WAL.
 """
 
 from dataclasses import asdict, dataclass
+from pathlib import Path
 from typing import Final
 
+from raft.eraftpb import HardState
 from raftd.storage.identity import IdentityError, MissingMeta, decode_json, encode_json
 from raftd.storage.kvstore import UNUSABLE, CorruptionError, KeyValueStore, Position
 from raftwire.errors import in_lines
@@ -37,6 +39,17 @@ class Bounds:
     opens: int = 0
     sequence: int = 0
     wal: int = 0
+
+    @property
+    def position(self) -> Position:
+        """How far the WAL must reach."""
+        return Position(self.sequence, self.wal)
+
+
+def bounds_of(hard_state: HardState, applied_index: int, opens: int, position: Position) -> Bounds:
+    """Return the progress that these records of a store show."""
+    commit = max(hard_state.commit, applied_index)
+    return Bounds(hard_state.term, hard_state.vote, commit, opens, position.sequence, position.wal)
 
 
 def load_bounds(kv: KeyValueStore, found: Bounds) -> Bounds:
@@ -71,16 +84,16 @@ def checked_bounds(data: bytes | None, found: Bounds) -> Bounds:
     return bounds
 
 
-def recorded_position(data: bytes) -> Position:
-    """Return the WAL position in the contents of bounds.json; zeros if they are unreadable.
+def recorded_bounds(data_dir: Path) -> Bounds:
+    """Return the bounds of a data directory; zeros if their file is missing or garbled.
 
-    `load_bounds` reports an unreadable file.
+    `load_bounds` reports such a file.
     """
     try:
-        values = decode_json(data, "bounds.json")
-    except CorruptionError:
-        values = {}
-    return Position(values.get("sequence", 0), values.get("wal", 0))
+        data = (data_dir / f"{SIDE_BOUNDS}.json").read_bytes()
+        return Bounds(**decode_json(data, "bounds.json"))
+    except (FileNotFoundError, CorruptionError, TypeError):
+        return Bounds()
 
 
 def check_wal_position(found: Position, recorded: Position, synced: int) -> None:

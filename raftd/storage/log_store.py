@@ -23,7 +23,7 @@ from raft.errors import (
 )
 from raft.storage import GetEntriesContext, RaftState
 from raftd.storage import keys
-from raftd.storage.bounds import Bounds, load_bounds, save_bounds
+from raftd.storage.bounds import Bounds, bounds_of, load_bounds, save_bounds
 from raftd.storage.cluster_settings import ClusterSettings
 from raftd.storage.identity import (
     SIDE_IDENTITY,
@@ -207,9 +207,7 @@ class LogStore:
         store = cls(kv, identity)
         store._load_meta()
         # Check the bounds first: a lost WAL can also make the records inconsistent.
-        position = kv.recovered
-        reached = store._reached(store.hard_state, store.applied)
-        reached = replace(reached, sequence=position.sequence, wal=position.wal)
+        reached = bounds_of(store.hard_state, store.applied.index, store.opens, kv.recovered)
         store._bounds = load_bounds(kv, reached)
         store._load_log(verify_entries)
         if not read_only:
@@ -299,17 +297,13 @@ class LogStore:
             raise CorruptionError(f"entry {index} is missing from the log")
         return decode_entry(index, sealed)
 
-    def _reached(self, hard_state: HardState, applied: AppliedState) -> Bounds:
-        commit = max(hard_state.commit, applied.index)
-        return Bounds(hard_state.term, hard_state.vote, commit, self.opens)
-
     def _count_opening(self) -> None:
         self.opens += 1
         batch = self.kv.new_batch()
         batch.put(_META, keys.OPENS, keys.seal(_pack_u64(self.opens)))
         self.kv.write(batch)
         self._written = self.hard_state, self.applied
-        self._sync_and_raise_bounds(self._bounds)
+        self._sync_and_raise_bounds(self._bounds.position)
 
     # -- raft.Storage ----------------------------------------------------------------------------
 
@@ -560,11 +554,11 @@ class LogStore:
         else:
             self.kv.sync()
 
-    def _sync_and_raise_bounds(self, position: Position | Bounds) -> None:
+    def _sync_and_raise_bounds(self, position: Position) -> None:
         """Sync, then record the synced state and the WAL's ``position`` as the new bounds."""
-        written, last_index = self._reached(*self._written), self._last_index
+        (hard_state, applied), last_index = self._written, self._last_index
+        bounds = bounds_of(hard_state, applied.index, self.opens, position)
         self.kv.sync()
-        bounds = replace(written, sequence=position.sequence, wal=position.wal)
         save_bounds(self.kv, bounds)
         self._bounds = bounds
         self._last_index_at_bounds = last_index

@@ -21,7 +21,6 @@ import contextlib
 import os
 import re
 import shutil
-import tempfile
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -32,13 +31,11 @@ from typing import Final, NoReturn
 import rocksdict
 
 from raftd.storage import wal
-from raftd.storage.bounds import check_wal_position
-from raftd.storage.damage import clear_damage, is_damage, is_io_error, record_damage, refuse_damaged
+from raftd.storage.damage import clear_damage, is_damage, record_damage, refuse_damaged
 from raftd.storage.data_dir import (
     DB_DIR,
     INITIALIZING,
     DirectoryLock,
-    cannot_open,
     check_data_dir,
     check_name,
     exists,
@@ -47,35 +44,33 @@ from raftd.storage.data_dir import (
     write_file,
 )
 from raftd.storage.growth import SIDE_GROWTH
-from raftd.storage.host_faults import HostFault, explain, host_fault
+from raftd.storage.host_faults import explain, host_fault
 from raftd.storage.incomplete import SIDE_INCOMPLETE, TERM_UNKNOWN
 from raftd.storage.kvstore import (
     Batch,
     ColumnFamily,
     CorruptionError,
     DataDirError,
-    LockedError,
     Position,
     StoreClosed,
     StoreReadError,
     StoreWriteError,
 )
+from raftd.storage.last_opening import forget_opening, record_opening
 from raftd.storage.refused import SIDE_REFUSED
+from raftd.storage.rocksdb_opening import open_database, read_manifest, temporary_folder
 from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
-from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions, pinned_in, sizes_for
+from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions, pinned_in
 from raftd.storage.scan_guard import PINNED_SHARE_MAX
 from raftd.storage.sync_mark import SyncMark
-from raftd.storage.wal_extent import newest_wal, recorded_wal, synced_sequence
+from raftd.storage.wal_verdict import Expected, judge
 from raftwire._folders import sync_dir, sync_parents
 
 _KEYS: Final = "rocksdb.estimate-num-keys"
 _TABLE_PROPERTIES: Final = "rocksdb.aggregated-table-properties"
 _DELETES_MIN: Final = 100
 """Fewer deletions than this are not worth rewriting the tables."""
-
-_ROCKSDICT_FILE: Final = "rocksdict-config.json"
-_NOT_WRITABLE: Final = (HostFault.DISK_FULL, HostFault.READ_ONLY, HostFault.FILE_PERMISSION)
 
 
 class _RocksBatch:
@@ -162,21 +157,21 @@ class RocksStore:
         self.torn_bytes = 0 if torn is None else torn.size
         # A store that is only read shows the mark that a start would write.
         self._shows_incomplete = read_only and torn is not None and not torn.never_synced
-        wal_found = newest_wal(self._db_path)
+        wal_found = wal.newest_number(self._db_path)
         options = options_for(None, create=create)
-        if torn is not None and read_only:
-            options.set_wal_recovery_mode(rocksdict.DBRecoveryMode.point_in_time())
-        elif torn is not None:
-            # The mark first: after the drop, nothing shows that there was a tail.
-            if not torn.never_synced:
-                write_file(data_dir, SIDE_INCOMPLETE, TERM_UNKNOWN)
-            torn.drop()
+        if not read_only:
+            _prepare_opening(data_dir, torn)
         if hold_tables:
             options.set_max_open_files(-1)
         self._budget = MemoryBudget()
         is_small = not read_only and had_small_compactions(self._db_path)
         with contextlib.ExitStack() as cleanup:
-            self._db = _open_database(
+            if read_only and torn is not None and not torn.is_cut:
+                # Each recovery mode of RocksDB would refuse the tail, or replay parts of it.
+                folder = temporary_folder(cleanup)
+                torn.show_rest_in(folder)
+                options.set_wal_dir(str(folder))
+            self._db = open_database(
                 self._db_path,
                 options,
                 self._budget,
@@ -191,6 +186,8 @@ class RocksStore:
                 self._db.close()
                 raise
             self._cleanup = cleanup.pop_all()
+        if not read_only:
+            record_opening(data_dir)
         self._handles = [
             self._db.get_column_family_handle(family.name.lower()) for family in ColumnFamily
         ]
@@ -265,12 +262,7 @@ class RocksStore:
         with io_errors(path):
             cls.require_database(path)
             torn = _torn_tail(path) if stopped else None
-            store = cls(path, None, torn=torn, hold_tables=hold_tables)
-            # The recovery mode that skips a torn tail also stops silently at earlier damage.
-            if store.torn_bytes and store.recovered.sequence < synced_sequence(path):
-                store.close()
-                raise CorruptionError(f"the write-ahead log in {path / DB_DIR} is damaged")
-            return store
+            return cls(path, None, torn=torn, hold_tables=hold_tables)
 
     @staticmethod
     def require_database(path: Path) -> None:
@@ -437,7 +429,7 @@ class RocksStore:
         """Return the newest sequence number, and the number of the newest WAL file."""
         self._check_open()
         try:
-            return Position(self._db.latest_sequence_number(), newest_wal(self._db_path))
+            return Position(self._db.latest_sequence_number(), wal.newest_number(self._db_path))
         except OSError as error:
             self._read_failed(error)
 
@@ -597,93 +589,22 @@ def _locked(data_dir: Path) -> Iterator[DirectoryLock]:
             raise
 
 
-def _open_database(
-    db_path: Path,
-    options: rocksdict.Options,
-    budget: MemoryBudget,
-    cleanup: contextlib.ExitStack,
-    *,
-    read_only: bool,
-    create: bool = False,
-    is_small: bool = False,
-) -> rocksdict.Rdict:
-    """Open a database; close ``cleanup`` after it, or if this fails."""
-    families = {
-        family.name.lower(): options_for(
-            family, create=create, cache=cache, sizes=sizes_for(family, is_small=is_small)
-        )
-        for family, cache in budget.caches.items()
-    }
-
-    def open_at(path: Path) -> rocksdict.Rdict:
-        access = rocksdict.AccessType
-        try:
-            return rocksdict.Rdict(
-                str(path),
-                options,
-                column_families=families,
-                access_type=access.read_only(False) if read_only else access.read_write(),
-            )
-        except Exception as error:
-            text = str(error).replace(str(path), "")
-            if "/LOCK: Resource temporarily unavailable" in text or "lock hold by" in text:
-                raise LockedError(str(db_path), None) from error
-            if isinstance(error, OSError | MemoryError) or is_io_error(text):
-                raise cannot_open(db_path, error) from error
-            raise CorruptionError(
-                f"the database in {db_path} cannot be opened ({error}): files are missing or"
-                " damaged"
-            ) from error
-
-    try:
-        return open_at(db_path)
-    except StoreReadError as error:
-        if not read_only or error.fault not in _NOT_WRITABLE:
-            raise
-        try:
-            links = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="raftd-")))
-            for file in db_path.absolute().iterdir():
-                if file.name != _ROCKSDICT_FILE:
-                    (links / file.name).symlink_to(file)
-            return open_at(links)
-        except (OSError, StoreReadError):
-            raise error from error.__cause__
-
-
-def read_manifest(data_dir: Path) -> wal.Manifest:
-    """Read the WAL information in RocksDB's manifest, without reading the WAL."""
-    options = options_for(None)
-    options.set_wal_dir(str(data_dir))  # There is no WAL file in it.
-    with contextlib.ExitStack() as cleanup:
-        db_path = data_dir / DB_DIR
-        database = _open_database(db_path, options, MemoryBudget(), cleanup, read_only=True)
-        cleanup.callback(database.close)
-        return wal.Manifest(
-            first_file=database.property_int_value("rocksdb.min-log-number-to-keep") or 0,
-            sequence=database.latest_sequence_number(),
-        )
-
-
 def _torn_tail(data_dir: Path) -> wal.Tail | None:
     """Return the torn tail of the WAL, if there is one; raise if synced writes are lost.
 
     This comes before RocksDB opens the database for writing. That deletes the WAL, and with it the
     evidence, and the records that could still be salvaged.
     """
-    db_path = data_dir / DB_DIR
-    synced = synced_sequence(data_dir)
-    manifest = read_manifest(data_dir)
-    if wal.lacks_start(db_path, manifest):
-        raise CorruptionError(f"the start of the write-ahead log in {db_path} is lost")
-    sequence, tail = wal.inspect(db_path, manifest, synced)
-    if tail is not None and tail.damage:
-        raise CorruptionError(
-            f"the write-ahead log {tail.file} is damaged: the record at byte {tail.offset} cannot"
-            f" be read, and {tail.damage}"
-        )
-    check_wal_position(Position(sequence, newest_wal(db_path)), recorded_wal(data_dir), synced)
-    if sequence < manifest.sequence:
-        raise CorruptionError(
-            f"the write-ahead log in {db_path} ends before the writes that are in tables"
-        )
-    return tail
+    verdict = judge(data_dir / DB_DIR, read_manifest(data_dir), Expected.read(data_dir))
+    verdict.require_sound()
+    return verdict.tail
+
+
+def _prepare_opening(data_dir: Path, torn: wal.Tail | None) -> None:
+    """Make the changes that must be durable before RocksDB opens the database for writing."""
+    if torn is not None:
+        # The mark first: after the drop, nothing shows that there was a tail.
+        if not torn.never_synced:
+            write_file(data_dir, SIDE_INCOMPLETE, TERM_UNKNOWN)
+        torn.drop()
+    forget_opening(data_dir)

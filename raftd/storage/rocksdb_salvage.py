@@ -4,7 +4,7 @@ import errno
 import os
 import re
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,12 +13,14 @@ from typing import Final
 import rocksdict
 
 from raftd.storage import wal
+from raftd.storage.bounds import SIDE_BOUNDS
 from raftd.storage.data_dir import DB_DIR, cannot_open
 from raftd.storage.host_faults import host_fault
 from raftd.storage.kvstore import NOT_SALVAGEABLE, ColumnFamily, CorruptionError
-from raftd.storage.rocksdb import RocksStore, read_manifest
+from raftd.storage.rocksdb import RocksStore
+from raftd.storage.rocksdb_opening import read_manifest
 from raftd.storage.rocksdb_options import options_for
-from raftd.storage.wal_extent import lacks_recorded_wal, synced_sequence
+from raftd.storage.wal_verdict import EVIDENCE, Expected, judge
 from raftwire.limits import MIB
 
 _PAGE: Final = 4096
@@ -47,19 +49,23 @@ class DamagedStore:
         repaired: Descriptions of damage that was repaired without loss.
         lost: Descriptions of losses that are not confined to a key range.
         holes: The ranges that `scan` has skipped.
+        expected: What the WAL should have held.
+        wal_is_cut: Acknowledged writes may be missing at the end of the WAL.
     """
 
     def __init__(self, data_dir: Path, work: Path, progress: Callable[[int], None]) -> None:
         self.repaired: list[str] = []
         self.lost: list[str] = []
         self.holes: list[Hole] = []
-        self.wal_is_cut = lacks_recorded_wal(data_dir)
+        self.wal_is_cut = False
         self._work = work
         self._copy = work / "copy"
         self._damaged_tables: set[str] = set()
-        _copy_database(data_dir / DB_DIR, self._copy / DB_DIR, progress)
+        _copy_files((data_dir / DB_DIR).iterdir(), self._copy / DB_DIR, progress)
+        _copy_files((data_dir / name for name in EVIDENCE), self._copy, lambda _: None)
+        self.expected = Expected.read(self._copy)
         try:
-            self._repair_wal(synced_sequence(data_dir))
+            self._repair_wal()
             self._kv = RocksStore.open_read_only(self._copy)
         except CorruptionError as error:
             cause = str(error.__cause__ or error.what).replace(f"{self._copy}/", "")
@@ -71,37 +77,37 @@ class DamagedStore:
             _add_table_for_each_family(self._copy / DB_DIR, work / "families")
             self._kv = _rebuild(self._copy)
 
-    def _repair_wal(self, synced: int) -> None:
+    def _repair_wal(self) -> None:
         """Repair flipped bits, and truncate the WAL at its first unreadable record."""
         db_path, manifest = self._copy / DB_DIR, read_manifest(self._copy)
-        sequence, tail = wal.inspect(db_path, manifest, 0)
-        while tail is not None and tail.flipped is not None and len(self.repaired) < _FLIPS_MAX:
+        while True:
+            verdict = judge(db_path, manifest, self.expected, verify_all=True)
+            tail = verdict.tail
+            if tail is None or tail.flipped is None or len(self.repaired) == _FLIPS_MAX:
+                break
             _flip(tail.file, tail.flipped)
             self.repaired.append(f"one bit at byte {tail.flipped.offset} of {tail.file.name}")
-            sequence, tail = wal.inspect(db_path, manifest, 0)
-        if wal.lacks_start(db_path, manifest) or (
-            tail is not None and wal.has_unreadable_start(db_path, manifest)
-        ):
+        if verdict.may_lack_start:
             self.lost.append(
                 "the start of the write-ahead log, and some tables may be newer: ANY record may"
                 " be missing or outdated, deleted ones may be back, and writes may be applied twice"
             )
-        if sequence < manifest.sequence:
+        if verdict.ends_before_tables:
             self.lost.append(
                 "the end of the write-ahead log, and some tables are newer than the damage: the"
                 " last writes may be kept in part, or be applied twice"
             )
-        self.wal_is_cut |= sequence < synced
-        if tail is None:
-            return
-        # As at a start, which refuses such a tail or marks the log as incomplete.
-        _, judged = wal.inspect(db_path, manifest, synced)
-        self.wal_is_cut |= bool(tail.damage) or judged is None or not judged.never_synced
-        tail.drop()
+        self.wal_is_cut = verdict.may_lack_end
+        if tail is not None:
+            tail.drop()
 
     def get(self, family: ColumnFamily, key: bytes) -> bytes | None:
         """Return the value of ``key``, or None; CorruptionError if its block is damaged."""
         return self._kv.get(family, key)
+
+    def read_bounds(self) -> bytes | None:
+        """Return the contents of bounds.json, with zeros where they cannot be read, or None."""
+        return self._kv.side_read(SIDE_BOUNDS)
 
     def scan(self, family: ColumnFamily, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the readable pairs of ``[start, end)``, each with its current value."""
@@ -234,11 +240,11 @@ def _rebuild(data_dir: Path) -> RocksStore:
     return RocksStore.open_read_only(data_dir)
 
 
-def _copy_database(source: Path, target: Path, progress: Callable[[int], None]) -> None:
-    """Copy all files; pages that the disk cannot read become zeros."""
-    target.mkdir(mode=0o700, parents=True)
+def _copy_files(files: Iterable[Path], target: Path, progress: Callable[[int], None]) -> None:
+    """Copy the files that exist; pages that the disk cannot read become zeros."""
+    target.mkdir(mode=0o700, parents=True, exist_ok=True)
     done = 0
-    for file in filter(Path.is_file, source.iterdir()):
+    for file in filter(Path.is_file, files):
         size = file.stat().st_size
         with open(file, "rb", buffering=0) as stream, open(target / file.name, "wb") as copy:
             for offset in range(0, size, MIB):

@@ -28,7 +28,7 @@ def read_sync_mark(data_dir: Path) -> int:
     """Return the mark; 0 if it is missing, unreadable, or belongs to another database."""
     try:
         sealed = (data_dir / SYNC_MARK_FILE).read_bytes()
-        return int.from_bytes(keys.unseal(sealed, "the sync mark", _database_id(data_dir)))
+        return int.from_bytes(keys.unseal(sealed, "the sync mark", database_id(data_dir)))
     except (FileNotFoundError, CorruptionError):
         return 0
 
@@ -37,7 +37,7 @@ class SyncMark:
     """Writes the mark of an open database."""
 
     def __init__(self, data_dir: Path) -> None:
-        self._seed = _database_id(data_dir)
+        self._seed = database_id(data_dir)
         self._sequence = 0
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         self._fd = os.open(data_dir / SYNC_MARK_FILE, flags, 0o600)
@@ -59,7 +59,7 @@ class SyncMark:
             os.close(fd)
 
 
-def _database_id(data_dir: Path) -> int:
+def database_id(data_dir: Path) -> int:
     """Return a number that changes when the database is recreated.
 
     Earlier releases recreate it without removing the mark.

@@ -9,6 +9,7 @@ crosses a block: CRC-32C, length, type, payload. A batch starts with its first s
 its number of writes.
 """
 
+import contextlib
 import os
 import re
 from collections.abc import Iterator, Sequence
@@ -29,6 +30,10 @@ _FULL, _FIRST, _MIDDLE, _LAST = 1, 2, 3, 4
 
 _BATCH_START: Final = re.compile(rb"(?=.{6}[\x01\x02].{6}\x00\x00)", re.DOTALL)
 """Matches a possible start of a batch: type FULL or FIRST, and a sequence number below 2^48."""
+
+_FLUSH: Final = re.compile(rb"\x02([\x80-\xff]*[\x00-\x7f])\x09")
+"""The start of a flush's record in a manifest: the tag of the log number, that number as a varint,
+and the tag of the previous log number, which the state at the top of a manifest lacks."""
 
 _WRITES_MAX: Final = 2**26
 """More writes than all WAL files of a store can hold."""
@@ -53,8 +58,9 @@ class Tail:
     size: int  # In bytes, including the later files.
     damage: str  # Why this cannot be a torn write; empty if it can be one.
     flipped: Bit | None = None  # The bit that makes the batch readable again, if there is one.
-    # The file ends within the first batch after the last sync, as when a process dies in a write
-    # or its disk is full. Any other tail could also be synced batches with a lost sector.
+    is_cut: bool = False  # The WAL ends within the batch. RocksDB skips such a tail by itself.
+    # It is cut within the first batch after the last sync, as when a process dies in a write or its
+    # disk is full. Any other tail could also be synced batches with a lost sector.
     never_synced: bool = False
 
     def drop(self) -> None:
@@ -64,6 +70,17 @@ class Tail:
             with open(file, "r+b") as stream:
                 stream.truncate(size)
                 os.fsync(stream.fileno())
+
+    def show_rest_in(self, folder: Path) -> None:
+        """Fill an empty folder with the WAL as `drop` would leave it. Whole files are linked."""
+        for file in wal_files(self.file.parent):
+            if file == self.file:
+                with open(file, "rb") as stream:
+                    (folder / file.name).write_bytes(stream.read(self.offset))
+            elif file in self.later_files:
+                (folder / file.name).touch()
+            else:
+                (folder / file.name).symlink_to(file.absolute())
 
 
 class Contents(NamedTuple):
@@ -95,60 +112,56 @@ def wal_files(db_path: Path) -> list[Path]:
     return sorted(found, key=lambda file: int(file.stem))
 
 
-def lacks_start(db_path: Path, manifest: Manifest) -> bool:
-    """Return whether the oldest file that the tables do not replace is lost, but not a later one.
-
-    RocksDB replays the files that it finds. `inspect` does not see that gap either, once another
-    column family has been flushed beyond it.
-    """
-    files = _live_files(db_path, manifest)
-    if not files:
-        return False
-    # A flush sets `first_file` to the number of a file. An opening sets it to an unused number, and
-    # then creates a WAL file and, with a higher number, a manifest. So a file that is older than
-    # the manifest passes, also in the rare case that its size has renewed the manifest.
-    if int(files[0].stem) > max(manifest.first_file, _manifest_number(db_path)):
-        return True
-    if not has_unreadable_start(db_path, manifest):
-        return False
-    # RocksDB closes no empty file, and syncs a closed one before any of its writes is in a table.
-    following = next(filter(None, map(_first_sequence, files[1:])), None)
-    return following is not None and following <= manifest.sequence + 1
+def newest_number(db_path: Path) -> int:
+    """Return the number of the newest WAL file; 0 if there is none."""
+    return max((int(file.stem) for file in wal_files(db_path)), default=0)
 
 
-def has_unreadable_start(db_path: Path, manifest: Manifest) -> bool:
-    """Return whether the oldest of several files has no intact first batch.
-
-    Nothing then shows whether the tables have writes of that file.
-    """
-    files = _live_files(db_path, manifest)
-    return len(files) > 1 and _first_sequence(files[0]) is None
-
-
-def _live_files(db_path: Path, manifest: Manifest) -> list[Path]:
+def live_files(db_path: Path, manifest: Manifest) -> list[Path]:
+    """Return the WAL files that the tables do not replace, the oldest first."""
     return [file for file in wal_files(db_path) if int(file.stem) >= manifest.first_file]
 
 
-def _first_sequence(file: Path) -> int | None:
+def first_sequence(file: Path) -> int | None:
     """Return the sequence number of the first batch in a file; None if that is not intact."""
+    with open(file, "rb") as stream:
+        data = stream.read(_BLOCK)
+        if _is_continued(data):
+            data += stream.read()
     try:
-        return _read_batch(file.read_bytes(), 0, verify=True)[0]
+        return _read_batch(data, 0, verify=True)[0]
     except _Unreadable:
         return None
 
 
-def _manifest_number(db_path: Path) -> int:
-    return int((db_path / "CURRENT").read_bytes().removeprefix(b"MANIFEST-"))
+def flushed_before(manifest_file: Path) -> int:
+    """Return the number of the WAL file that followed the newest flush in a manifest, or 0.
+
+    That flush has synced all earlier WAL files. A manifest has the format of a WAL file, and
+    RocksDB has checked its records.
+    """
+    data = manifest_file.read_bytes()
+    newest = offset = 0
+    with contextlib.suppress(_Unreadable):  # At the end, which may be torn.
+        while True:
+            head, offset = _read_record(data, offset, verify=False)
+            if found := _FLUSH.match(head):
+                number = sum((byte & 0x7F) << 7 * place for place, byte in enumerate(found[1]))
+                newest = max(newest, number)
+    return newest
 
 
-def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
+def inspect(
+    db_path: Path, manifest: Manifest, synced: int, *, verify_all: bool = False
+) -> Contents:
     """Find the end of the readable WAL, and classify the bytes after it.
 
     Args:
         synced: Writes up to this sequence number are known to have been durable. RocksDB checks
             their checksums when it opens, much faster than this module could.
+        verify_all: Check those checksums too.
     """
-    files = _live_files(db_path, manifest)
+    files = live_files(db_path, manifest)
     sequence: int | None = None
     for position, file in enumerate(files):
         data = file.read_bytes()
@@ -157,7 +170,7 @@ def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
             while offset < len(data):
                 first, count, end = _read_batch(data, offset, verify=False)
                 follows = sequence is not None and first == sequence + 1
-                if not follows or first + count > synced:
+                if verify_all or not follows or first + count > synced:
                     _read_batch(data, offset, verify=True)
                 if (
                     offset == 0
@@ -174,14 +187,24 @@ def inspect(db_path: Path, manifest: Manifest, synced: int) -> Contents:
                 damage = FLUSHED_LATER
             later_files = tuple(files[position + 1 :])
             size = len(data) - offset + sum(later.stat().st_size for later in later_files)
-            never_synced = complete == synced and not later_files and _is_cut(data, error.offset)
-            tail = Tail(file, offset, later_files, size, damage, flipped, never_synced)
+            is_cut = not later_files and _is_cut(data, error.offset)
+            never_synced = is_cut and complete == synced
+            tail = Tail(file, offset, later_files, size, damage, flipped, is_cut, never_synced)
             return Contents(complete, tail)
     return Contents(manifest.sequence if sequence is None else sequence, None)
 
 
 def _read_batch(data: bytes, offset: int, *, verify: bool) -> tuple[int, int, int]:
     """Return the first sequence number, the number of writes and the end of a batch."""
+    head, end = _read_record(data, offset, verify=verify)
+    if len(head) < _BATCH.size:
+        raise _Unreadable(offset)
+    first, count = _BATCH.unpack(head)
+    return first, count, end
+
+
+def _read_record(data: bytes, offset: int, *, verify: bool) -> tuple[bytes, int]:
+    """Return the first bytes of a record, as many as a batch's header has, and its end."""
     head = b""
     expected = (_FULL, _FIRST)
     while True:
@@ -197,11 +220,13 @@ def _read_batch(data: bytes, offset: int, *, verify: bool) -> tuple[int, int, in
             raise _Unreadable(offset)
         head += data[start : start + min(length, _BATCH.size - len(head))]
         if kind in (_FULL, _LAST):
-            if len(head) < _BATCH.size:
-                raise _Unreadable(offset)
-            first, count = _BATCH.unpack(head)
-            return first, count, start + length
+            return head, start + length
         offset, expected = start + length, (_MIDDLE, _LAST)
+
+
+def _is_continued(block: bytes) -> bool:
+    """Return whether the first batch in a file goes on beyond its first block."""
+    return len(block) == _BLOCK and block[_TYPE_AT] == _FIRST
 
 
 def _is_cut(data: bytes, offset: int) -> bool:

@@ -204,6 +204,18 @@ class Node:
         assert self.process is not None
         return self.process.wait(deadline)
 
+    def check_config(self) -> subprocess.CompletedProcess[str]:
+        """Run ``raftd --check-config`` with its options."""
+        place = "--data-dir", self.data_dir, "--admin-socket", self.socket
+        command = [sys.executable, "-m", "raftd", "--check-config", "--id", str(self.id), *place]
+        return subprocess.run(
+            [*command, *self.arguments],
+            env=environment(),
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+
     def client(self, timeout: float = 5.0) -> Client:
         """Return a client of this node alone."""
         return Client(str(self.socket), timeout=timeout)

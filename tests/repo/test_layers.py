@@ -161,6 +161,7 @@ RULES = {
         ("rocksdict",),
         but=(
             "raftd.storage.rocksdb",
+            "raftd.storage.rocksdb_opening",
             "raftd.storage.rocksdb_options",
             "raftd.storage.rocksdb_salvage",
             "raftd.storage.rocksdb_scans",

@@ -1,14 +1,12 @@
 """Starts without the data's volume, and the directories that they leave beneath its mount point."""
 
-import subprocess
-import sys
 from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from tests.daemon.membership.test_identity import refusal
 from tests.harness.ctl import on
-from tests.harness.processes import Cluster, environment, wait_for
+from tests.harness.processes import Cluster, wait_for
 
 NEVER = "--bootstrap", "never"
 OTHER_ID = "--cluster-token", "changed"
@@ -41,14 +39,6 @@ def wait_for_mismatch(node):
     wait_for("a refusal", refused)
 
 
-def check_config(node):
-    place = "--data-dir", node.data_dir, "--admin-socket", node.socket
-    command = [sys.executable, "-m", "raftd", "--check-config", "--id", str(node.id), *place]
-    return subprocess.run(
-        [*command, *node.arguments], env=environment(), capture_output=True, text=True, check=False
-    )
-
-
 @pytest.mark.parametrize("flags", [(), OTHER_ID], ids=["same cluster id", "other cluster id"])
 def test_no_empty_cluster_starts_on_the_directories_of_refused_starts(flags):
     with Cluster(3) as cluster:
@@ -76,7 +66,7 @@ def test_no_empty_cluster_starts_on_the_directories_of_refused_starts(flags):
                     reason = refusal(node)["reason"]
                     assert "holds no data" in reason
                     assert "its disk is not mounted" in reason
-                checked = check_config(node)
+                checked = node.check_config()
                 assert checked.returncode != 0
                 assert "holds no data" in checked.stderr
 
@@ -124,6 +114,6 @@ def test_a_refusal_in_a_first_start_does_not_count_once_the_cluster_has_formed()
         for node in right, mistyped:
             node.terminate()
             node.arguments += NEVER
-            assert check_config(node).returncode == 0
+            assert node.check_config().returncode == 0
         cluster.start()
         assert not list(cluster.folder.glob("*/refused.json"))

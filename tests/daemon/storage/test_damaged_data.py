@@ -174,6 +174,13 @@ def test_a_torn_end_of_the_wal_is_dropped(node: Node) -> None:
     assert node.terminate() == 0
 
 
+def test_check_config_takes_a_torn_end_of_the_wal_for_no_damage(node: Node) -> None:
+    with open(largest(node.data_dir, "*.log"), "ab") as wal:
+        wal.write(b"\x01\x02\x03\x04\x20\x00\x01" + bytes(1024))  # A header, and lost sectors.
+    done = node.check_config()
+    assert done.returncode == 0, done.stderr
+
+
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("at", [0.05, 0.3, 0.6, 0.9])
 def test_a_flipped_bit_in_a_table_never_hides_data(node: Node, at: float) -> None:

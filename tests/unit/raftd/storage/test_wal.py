@@ -5,18 +5,23 @@ import os
 import random
 import shutil
 from contextlib import closing
+from functools import partial
 from itertools import pairwise
 
 import pytest
 import rocksdict
 
 from raftd.storage import wal
+from raftd.storage.bounds import Bounds, save_bounds
 from raftd.storage.damage import clear_damage
 from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, StoreReadError
-from raftd.storage.rocksdb import RocksStore, read_manifest
+from raftd.storage.rocksdb import RocksStore
+from raftd.storage.rocksdb_opening import read_manifest
 from raftd.storage.rocksdb_salvage import DamagedStore
 from raftd.storage.sync_mark import SYNC_MARK_FILE
+from raftd.storage.wal_verdict import EVIDENCE, Expected, judge
+from tests.harness.store_history import copy_of, open_store
 
 STATE = ColumnFamily.STATE
 PAGE = 4096
@@ -53,11 +58,8 @@ def store(tmp_path):
     made.close()
 
 
-def crash(store):
-    copy = store.data_dir.with_name("crashed")
-    shutil.rmtree(copy, ignore_errors=True)
-    shutil.copytree(store.data_dir, copy)
-    return copy
+def crash(store, name="crashed"):
+    return copy_of(store, store.data_dir.with_name(name))
 
 
 def change(file, offset, data):
@@ -89,10 +91,9 @@ def test_any_loss_of_unsynced_pages_leaves_a_prefix_with_all_synced_writes(store
             (copy / SYNC_MARK_FILE).write_bytes(b"")
         before = file.read_bytes()
         seen = keys_in(copy, lambda path: RocksStore.open_read_only(path, stopped=True))
-        assert seen[:SYNCED] == list(range(SYNCED))
         assert file.read_bytes() == before
         found = keys_in(copy)
-        assert found == list(range(max(len(found), SYNCED)))
+        assert seen == found == list(range(max(len(found), SYNCED)))
         lengths.add(len(found))
     assert len(lengths) > 1
 
@@ -117,6 +118,7 @@ def test_a_newer_file_is_not_replayed_after_the_lost_end_of_an_older_one(store, 
     put(store, SYNCED + 1, 200)
     shutil.copy(newest_wal(store.data_dir), copy / "db")
     os.truncate(copy / "db" / older.name, durable + cut)
+    assert keys_in(copy, partial(RocksStore.open_read_only, stopped=True)) == list(range(SYNCED))
     assert keys_in(copy) == list(range(SYNCED))
 
 
@@ -139,7 +141,7 @@ def test_the_loss_of_the_oldest_files_is_refused_and_reported(store, tmp_path, p
         put(used, SYNCED, 200)
         for number in (SYNCED + 1, SYNCED + 2):
             start_another_file(used, number)
-        copy = shutil.copytree(used.data_dir, tmp_path / "copy")
+        copy = crash(used, "copy")
     assert len(keys_in(shutil.copytree(copy, tmp_path / "intact"))) == SYNCED + 3
     first, second, *_ = wal.wal_files(copy / "db")
     if loss == "zeroed":
@@ -154,6 +156,44 @@ def test_the_loss_of_the_oldest_files_is_refused_and_reported(store, tmp_path, p
         keys_in(copy)
     with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
         assert "ANY record may be missing" in damaged.lost[0]
+
+
+@pytest.mark.parametrize("past", ["new", "reopened", "flushed"])
+def test_a_deleted_file_is_noticed_under_a_new_manifest(tmp_path, past):
+    path = tmp_path / "running"
+    store = open_store(path, manifest_bytes=1)
+    put(store, 0, 200)
+    if past == "reopened":
+        store.close()
+        store = open_store(path, manifest_bytes=1)
+    elif past == "flushed":
+        store.flush()
+    with closing(store):
+        put(store, 1, 200)
+        start_another_file(store, 2)
+        copy = crash(store)
+    wal.live_files(copy / "db", read_manifest(copy))[0].unlink()
+    with pytest.raises(CorruptionError, match="start of the write-ahead log"):
+        keys_in(copy)
+
+
+@pytest.mark.parametrize("failed_start", ["neither", "this release", "earlier release"])
+def test_the_record_of_an_opening_before_a_rollback_is_ignored(store, failed_start):
+    path, opens = store.data_dir, 0
+    store.close()
+    with closing(RocksStore.open(path)) as this:
+        if failed_start != "this release":
+            save_bounds(this, Bounds(opens=(opens := opens + 1)))
+            start_another_file(this, SYNCED - 1)
+        path = crash(this)
+    record = (path / "opened.json").read_bytes()
+    with closing(open_store(path, manifest_bytes=1)) as earlier:
+        if failed_start != "earlier release":
+            save_bounds(earlier, Bounds(opens=opens + 1))
+            start_another_file(earlier, SYNCED - 1)
+        copy = crash(earlier, "upgraded")
+    (copy / "opened.json").write_bytes(record)
+    assert keys_in(copy) == list(range(SYNCED))
 
 
 def test_a_flipped_bit_at_the_start_of_the_oldest_file_is_repaired(store, tmp_path):
@@ -175,7 +215,7 @@ def test_an_oldest_file_that_was_never_synced_may_be_empty(store):
     assert keys_in(copy) == list(range(SYNCED))
 
 
-def test_salvage_doubts_the_tables_if_nothing_of_the_oldest_file_is_read(store, tmp_path):
+def test_a_flush_shows_that_an_empty_oldest_file_had_been_synced(store, tmp_path):
     batch = store.new_batch()
     batch.put(ColumnFamily.LOG, b"key", b"entry")
     store.write(batch)
@@ -184,8 +224,28 @@ def test_salvage_doubts_the_tables_if_nothing_of_the_oldest_file_is_read(store, 
     put(store, SYNCED + 1, 200)
     copy = crash(store)
     os.truncate(wal.wal_files(copy / "db")[0], 0)
+    (copy / SYNC_MARK_FILE).unlink()
+    with pytest.raises(CorruptionError, match="start of the write-ahead log"):
+        keys_in(copy)
     with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
         assert "writes may be applied twice" in damaged.lost[0]
+
+
+def test_salvage_goes_on_without_side_files_that_cannot_be_read(store, tmp_path, monkeypatch):
+    save_bounds(store, Bounds())
+    copy = crash(store)
+    failing, pread = {(copy / name).stat().st_ino for name in EVIDENCE}, os.pread
+
+    def read(fd, *args):
+        if os.fstat(fd).st_ino in failing:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return pread(fd, *args)
+
+    monkeypatch.setattr(os, "pread", read)
+    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
+        assert len(list(damaged.scan(STATE, b"0", b"1"))) == SYNCED
+        assert damaged.expected.synced == 0
+        assert set(damaged.read_bounds()) == {0}
 
 
 def test_a_log_that_ends_between_records_before_a_table_does_is_refused(store, tmp_path):
@@ -227,7 +287,8 @@ def test_no_order_of_flushes_and_openings_looks_like_a_lost_file(tmp_path, rng):
             if rng.random() < 0.3:
                 store.close()
                 store = RocksStore.open(store.data_dir)
-            assert not wal.lacks_start(store.data_dir / "db", read_manifest(store.data_dir))
+            path = store.data_dir
+            assert not judge(path / "db", read_manifest(path), Expected.read(path)).lacks_start
         store.close()
 
 

@@ -1,0 +1,47 @@
+"""A store opens after kills and power cuts amid its flushes, and all readers see what it keeps."""
+
+import signal
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from raftd.storage.rocksdb import RocksStore
+from tests.harness import store_history
+from tests.harness.store_history import MANIFEST_SIZES, writes_in
+from tests.torture.power import ForgetfulDisk, missing
+
+
+@pytest.fixture
+def disk(tmp_path):
+    if why_not := missing():
+        pytest.skip(why_not)
+    with closing(ForgetfulDisk(tmp_path / "disk")) as made:
+        yield made
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("attempt", range(15))
+def test_no_power_cut_looks_like_damage(disk, rng, attempt):
+    data_dir, durable = disk.path / "store", 0
+    for _ in range(8):
+        arguments = map(str, (data_dir, rng.random(), MANIFEST_SIZES[attempt % 3]))
+        done = subprocess.run(
+            [sys.executable, "-m", store_history.__name__, *arguments],
+            cwd=Path(__file__).parents[2],
+            capture_output=True,
+            check=False,
+        )
+        assert done.returncode == -signal.SIGKILL, done.stderr.decode()
+        durable = max([durable, *map(int, done.stdout.split())])
+        if rng.random() < 0.8:
+            disk.forget(str(rng.random()))
+        with closing(RocksStore.open_read_only(data_dir, stopped=True)) as reader:
+            seen = writes_in(reader)
+        assert seen is not None
+        assert seen >= durable
+        with closing(RocksStore.open(data_dir)) as store:
+            assert writes_in(store) == seen
+        durable = seen

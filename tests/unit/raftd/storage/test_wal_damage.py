@@ -1,0 +1,95 @@
+"""Random damage to the WAL files of random stores.
+
+A start refuses the store or keeps a prefix of its writes, a reader agrees with it, and salvage
+reports what it loses.
+"""
+
+import shutil
+from contextlib import closing
+
+import pytest
+
+from raftd.storage import wal
+from raftd.storage.identity import IdentityError
+from raftd.storage.kvstore import CorruptionError
+from raftd.storage.rocksdb import RocksStore
+from raftd.storage.rocksdb_salvage import DamagedStore
+from tests.harness.store_history import (
+    MANIFEST_SIZES,
+    copy_of,
+    families_of,
+    open_store,
+    write,
+    writes_in,
+)
+
+REFUSED = "refused"
+
+
+def crashed_store(folder, rng):
+    """Return the files that a crash leaves, their writes, and those that the sync mark covers.
+
+    There are too few flushes for a compaction. The manual has the limit that one can cause.
+    """
+    manifest_bytes, count = rng.choice(MANIFEST_SIZES), rng.randint(4, 14)
+    marked = rng.choice([0, rng.randint(0, count), count])
+    store = open_store(folder / "running", manifest_bytes)
+    for number in range(count):
+        if rng.random() < 0.1:
+            store.close()
+            store, marked = open_store(store.data_dir, manifest_bytes), max(marked, number)
+        write(store, number, rng)
+        if number < marked:
+            store.sync()
+        if rng.random() < 0.4:
+            store._tables[families_of(number)[0]].flush()
+    with closing(store):
+        return copy_of(store, folder / "crashed"), count, marked
+
+
+def damage(file, rng):
+    data = bytearray(file.read_bytes())
+    starts = [0]
+    while starts[-1] < len(data):
+        starts.append(wal._read_batch(data, starts[-1], verify=False)[2])
+    kind = rng.choice(["gone", "cut", "zeroed"])
+    offset = rng.choice([0, rng.choice(starts), rng.randint(0, len(data))])
+    if kind == "zeroed":
+        sector = slice(offset - offset % 512, offset - offset % 512 + 512)
+        data[sector] = bytes(len(data[sector]))
+    else:
+        del data[offset:]
+    file.write_bytes(data)
+    if kind == "gone":
+        file.unlink()
+    return file.name, kind, offset
+
+
+def outcome(opening, data_dir, **how):
+    try:
+        with closing(opening(data_dir, **how)) as store:
+            return writes_in(store)
+    except (CorruptionError, IdentityError):
+        return REFUSED
+
+
+@pytest.mark.sample(6)
+@pytest.mark.parametrize("attempt", range(300))
+def test_no_damage_passes_for_a_prefix(tmp_path, rng, attempt):
+    intact, count, marked = crashed_store(tmp_path, rng)
+    assert outcome(RocksStore.open_read_only, intact, stopped=True) == count
+    for trial in range(6):
+        copy = shutil.copytree(intact, tmp_path / f"copy-{trial}")
+        files = wal.wal_files(copy / "db")
+        chosen = {rng.choice([files[0], rng.choice(files)]) for _ in range(rng.randint(1, 3))}
+        how = [damage(file, rng) for file in sorted(chosen)]
+        with closing(DamagedStore(copy, tmp_path / f"work-{trial}", lambda _: None)) as damaged:
+            salvaged = writes_in(damaged)
+            if salvaged is None:
+                assert damaged.lost, how
+            elif salvaged < marked:
+                assert damaged.lost or damaged.wal_is_cut, how
+        seen = outcome(RocksStore.open_read_only, copy, stopped=True)
+        assert outcome(RocksStore.open, copy) == seen, how
+        assert seen is not None, how
+        assert seen == REFUSED or seen >= marked, how
