@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from raftd.storage.rocksdb import RocksStore
-from tests.harness import store_history
-from tests.harness.store_history import MANIFEST_SIZES, writes_in
+from tests.torture import store_history
 from tests.torture.power import ForgetfulDisk, missing
+from tests.torture.store_history import MANIFEST_SIZES, writes_in
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from raftd.storage.rocksdb_opening import read_manifest
 from raftd.storage.rocksdb_salvage import DamagedStore
 from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftd.storage.wal_verdict import EVIDENCE, Expected, judge
-from tests.harness.store_history import copy_of, open_store
+from tests.torture.store_history import copy_of, open_store
 
 STATE = ColumnFamily.STATE
 PAGE = 4096

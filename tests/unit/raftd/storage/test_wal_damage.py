@@ -14,7 +14,7 @@ from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import CorruptionError
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore
-from tests.harness.store_history import (
+from tests.torture.store_history import (
     MANIFEST_SIZES,
     copy_of,
     families_of,

@@ -1,6 +1,6 @@
 """Numbered writes to a RocksDB store, from which a check can tell which of them it has.
 
-``python -m tests.harness.store_history DIR SEED MANIFEST_BYTES`` writes to a store until it kills
+``python -m tests.torture.store_history DIR SEED MANIFEST_BYTES`` writes to a store until it kills
 itself, and prints the number of writes that each sync has made durable.
 """
 
