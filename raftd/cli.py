@@ -264,7 +264,7 @@ main = GroupedCommand(
             ["--check-config"],
             is_flag=True,
             help="Check the settings, files, data directory and ports as a start would, and "
-            "exit: 0 fine, 2 not.",
+            "exit: 0 fine, 2 not. To find damaged data, use raftctl offline check.",
         ),
         click.Option(["--print-config"], is_flag=True, help="Print the settings and exit."),
         click.Option(

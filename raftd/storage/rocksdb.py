@@ -58,13 +58,13 @@ from raftd.storage.kvstore import (
 )
 from raftd.storage.last_opening import forget_opening, record_opening
 from raftd.storage.refused import SIDE_REFUSED
-from raftd.storage.rocksdb_opening import open_database, read_manifest, temporary_folder
+from raftd.storage.rocksdb_opening import open_database, read_manifest
 from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
 from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions, pinned_in
 from raftd.storage.scan_guard import PINNED_SHARE_MAX
 from raftd.storage.sync_mark import SyncMark
-from raftd.storage.wal_verdict import Expected, judge
+from raftd.storage.wal_verdict import Expected, Verdict, judge
 from raftwire._folders import sync_dir, sync_parents
 
 _KEYS: Final = "rocksdb.estimate-num-keys"
@@ -136,7 +136,7 @@ class RocksStore:
         lock: DirectoryLock | None,
         *,
         create: bool = False,
-        torn: wal.Tail | None = None,
+        verdict: Verdict | None = None,
         hold_tables: bool = False,
     ) -> None:
         """Use ``create``, ``open`` or ``open_read_only``; without ``lock`` it is only read."""
@@ -153,6 +153,7 @@ class RocksStore:
         # The ranges that a paused `reclaim` has yet to rewrite.
         self._unreclaimed: deque[tuple[ColumnFamily, tuple[bytes | None, bytes | None]]] = deque()
         self._views: weakref.WeakSet[_RocksView] = weakref.WeakSet()
+        torn = None if verdict is None else verdict.tail
         #: Size of the unreadable tail of the WAL that was left out at the opening.
         self.torn_bytes = 0 if torn is None else torn.size
         # A store that is only read shows the mark that a start would write.
@@ -160,17 +161,12 @@ class RocksStore:
         wal_found = wal.newest_number(self._db_path)
         options = options_for(None, create=create)
         if not read_only:
-            _prepare_opening(data_dir, torn)
+            _prepare_opening(data_dir, verdict)
         if hold_tables:
             options.set_max_open_files(-1)
         self._budget = MemoryBudget()
         is_small = not read_only and had_small_compactions(self._db_path)
         with contextlib.ExitStack() as cleanup:
-            if read_only and torn is not None and not torn.is_cut:
-                # Each recovery mode of RocksDB would refuse the tail, or replay parts of it.
-                folder = temporary_folder(cleanup)
-                torn.show_rest_in(folder)
-                options.set_wal_dir(str(folder))
             self._db = open_database(
                 self._db_path,
                 options,
@@ -179,6 +175,7 @@ class RocksStore:
                 read_only=read_only,
                 create=create,
                 is_small=is_small,
+                cuts=verdict.cuts(for_reading=True) if read_only and verdict else None,
             )
             try:
                 self._mark = None if read_only else SyncMark(data_dir)
@@ -246,7 +243,7 @@ class RocksStore:
             cls.require_database(path)
             refuse_damaged(path)
             sync_parents(path)
-            return cls(path, lock, torn=_torn_tail(path))
+            return cls(path, lock, verdict=_sound_verdict(path))
 
     @classmethod
     def open_read_only(
@@ -261,8 +258,8 @@ class RocksStore:
         path = Path(data_dir)
         with io_errors(path):
             cls.require_database(path)
-            torn = _torn_tail(path) if stopped else None
-            return cls(path, None, torn=torn, hold_tables=hold_tables)
+            verdict = _sound_verdict(path) if stopped else None
+            return cls(path, None, verdict=verdict, hold_tables=hold_tables)
 
     @staticmethod
     def require_database(path: Path) -> None:
@@ -589,22 +586,23 @@ def _locked(data_dir: Path) -> Iterator[DirectoryLock]:
             raise
 
 
-def _torn_tail(data_dir: Path) -> wal.Tail | None:
-    """Return the torn tail of the WAL, if there is one; raise if synced writes are lost.
+def _sound_verdict(data_dir: Path) -> Verdict:
+    """Return the verdict on the WAL; raise if synced writes are lost.
 
     This comes before RocksDB opens the database for writing. That deletes the WAL, and with it the
     evidence, and the records that could still be salvaged.
     """
-    verdict = judge(data_dir / DB_DIR, read_manifest(data_dir), Expected.read(data_dir))
+    expected = Expected.read(data_dir)
+    verdict = judge(data_dir / DB_DIR, read_manifest(data_dir, expected.opening), expected)
     verdict.require_sound()
-    return verdict.tail
+    return verdict
 
 
-def _prepare_opening(data_dir: Path, torn: wal.Tail | None) -> None:
+def _prepare_opening(data_dir: Path, verdict: Verdict | None) -> None:
     """Make the changes that must be durable before RocksDB opens the database for writing."""
-    if torn is not None:
+    if verdict is not None:
         # The mark first: after the drop, nothing shows that there was a tail.
-        if not torn.never_synced:
+        if verdict.tail is not None and not verdict.tail.never_synced:
             write_file(data_dir, SIDE_INCOMPLETE, TERM_UNKNOWN)
-        torn.drop()
+        verdict.drop_torn_ends()
     forget_opening(data_dir)

@@ -2,26 +2,25 @@
 
 import contextlib
 import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
 import rocksdict
 
-from raftd.storage import wal
+from raftd.storage import manifest
 from raftd.storage.damage import is_io_error
-from raftd.storage.data_dir import DB_DIR, cannot_open
+from raftd.storage.data_dir import DB_DIR, cannot_open, exists
 from raftd.storage.host_faults import HostFault
 from raftd.storage.kvstore import CorruptionError, LockedError, StoreReadError
+from raftd.storage.last_opening import Opening
+from raftd.storage.manifest import Manifest
 from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_space import sizes_for
+from raftwire.limits import MIB
 
 _ROCKSDICT_FILE: Final = "rocksdict-config.json"
 _NOT_WRITABLE: Final = (HostFault.DISK_FULL, HostFault.READ_ONLY, HostFault.FILE_PERMISSION)
-
-
-def temporary_folder(cleanup: contextlib.ExitStack) -> Path:
-    """Return an empty folder that is removed when ``cleanup`` is closed."""
-    return Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="raftd-")))
 
 
 def open_database(
@@ -33,8 +32,13 @@ def open_database(
     read_only: bool,
     create: bool = False,
     is_small: bool = False,
+    cuts: Mapping[Path, int] | None = None,
 ) -> rocksdict.Rdict:
-    """Open a database; close ``cleanup`` after it, or if this fails."""
+    """Open a database; close ``cleanup`` after it, or if this fails.
+
+    Args:
+        cuts: For a reader, the sizes at which files are to end.
+    """
     families = {
         family.name.lower(): options_for(
             family, create=create, cache=cache, sizes=sizes_for(family, is_small=is_small)
@@ -62,30 +66,69 @@ def open_database(
                 " damaged"
             ) from error
 
+    if cuts:
+        # Each recovery mode of RocksDB would refuse a torn end, or replay parts of it.
+        try:
+            return open_at(_link_files(db_path, cuts, cleanup))
+        except OSError as error:
+            raise StoreReadError(
+                f"a file in {db_path} has a torn end, and no copy without it can be made in the"
+                f" temporary directory ({error}); set TMPDIR to a directory with"
+                f" {sum(cuts.values()) // MIB + 1} MiB of free space, then repeat the command"
+            ) from error
     try:
         return open_at(db_path)
     except StoreReadError as error:
         if not read_only or error.fault not in _NOT_WRITABLE:
             raise
         try:
-            links = temporary_folder(cleanup)
-            for file in db_path.absolute().iterdir():
-                if file.name != _ROCKSDICT_FILE:
-                    (links / file.name).symlink_to(file)
-            return open_at(links)
+            return open_at(_link_files(db_path, {}, cleanup))
         except (OSError, StoreReadError):
             raise error from error.__cause__
 
 
-def read_manifest(data_dir: Path) -> wal.Manifest:
-    """Read the WAL information in RocksDB's manifest, without reading the WAL."""
+def _link_files(db_path: Path, cuts: Mapping[Path, int], cleanup: contextlib.ExitStack) -> Path:
+    """Return a temporary folder with links to the files, and shortened copies of ``cuts``."""
+    links = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="raftd-")))
+    for file in db_path.iterdir():
+        if file in cuts:
+            with open(file, "rb") as stream:
+                (links / file.name).write_bytes(stream.read(cuts[file]))
+        elif file.name != _ROCKSDICT_FILE:
+            (links / file.name).symlink_to(file.absolute())
+    return links
+
+
+def read_manifest(data_dir: Path, opening: Opening | None = None) -> Manifest:
+    """Read the WAL information in RocksDB's manifest, without reading the WAL.
+
+    An opening writes several records that are only valid together. So a torn end is left out only
+    if ``opening`` shows that they are before it.
+    """
+    db_path, torn_at = data_dir / DB_DIR, None
+    number = manifest.current_number(db_path)
+    file = manifest.file_of(db_path, number)
+    data = file.read_bytes() if exists(file) else b""
+    try:
+        first_file, sequence = _ask_rocksdb(data_dir, {})
+    except CorruptionError:
+        if opening is None or (torn_at := manifest.find_tear(data)) is None:
+            raise
+        first_file, sequence = _ask_rocksdb(data_dir, {file: torn_at})
+    end, flushed = manifest.scan(data[:torn_at])
+    if opening is not None and opening.manifest == number and end < opening.manifest_bytes:
+        raise CorruptionError(f"the list of tables in {file} has lost its end")
+    return Manifest(first_file, sequence, number, flushed, torn_at)
+
+
+def _ask_rocksdb(data_dir: Path, cuts: Mapping[Path, int]) -> tuple[int, int]:
+    """Return ``first_file`` and ``sequence`` of the manifest."""
     options = options_for(None)
     options.set_wal_dir(str(data_dir))  # There is no WAL file in it.
     with contextlib.ExitStack() as cleanup:
-        db_path = data_dir / DB_DIR
-        database = open_database(db_path, options, MemoryBudget(), cleanup, read_only=True)
-        cleanup.callback(database.close)
-        return wal.Manifest(
-            first_file=database.property_int_value("rocksdb.min-log-number-to-keep") or 0,
-            sequence=database.latest_sequence_number(),
+        database = open_database(
+            data_dir / DB_DIR, options, MemoryBudget(), cleanup, read_only=True, cuts=cuts
         )
+        cleanup.callback(database.close)
+        first_file = database.property_int_value("rocksdb.min-log-number-to-keep") or 0
+        return first_file, database.latest_sequence_number()

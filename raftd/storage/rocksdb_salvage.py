@@ -5,16 +5,16 @@ import os
 import re
 import shutil
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 import rocksdict
 
-from raftd.storage import wal
 from raftd.storage.bounds import SIDE_BOUNDS
 from raftd.storage.data_dir import DB_DIR, cannot_open
+from raftd.storage.fragments import Bit
 from raftd.storage.host_faults import host_fault
 from raftd.storage.kvstore import NOT_SALVAGEABLE, ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore
@@ -62,7 +62,9 @@ class DamagedStore:
         self._copy = work / "copy"
         self._damaged_tables: set[str] = set()
         _copy_files((data_dir / DB_DIR).iterdir(), self._copy / DB_DIR, progress)
-        _copy_files((data_dir / name for name in EVIDENCE), self._copy, lambda _: None)
+        for name in EVIDENCE:
+            with suppress(OSError):  # Without bounds.json, the result is reported as incomplete.
+                _copy_files([data_dir / name], self._copy, lambda _: None)
         self.expected = Expected.read(self._copy)
         try:
             self._repair_wal()
@@ -79,7 +81,7 @@ class DamagedStore:
 
     def _repair_wal(self) -> None:
         """Repair flipped bits, and truncate the WAL at its first unreadable record."""
-        db_path, manifest = self._copy / DB_DIR, read_manifest(self._copy)
+        db_path, manifest = self._copy / DB_DIR, read_manifest(self._copy, self.expected.opening)
         while True:
             verdict = judge(db_path, manifest, self.expected, verify_all=True)
             tail = verdict.tail
@@ -87,7 +89,10 @@ class DamagedStore:
                 break
             _flip(tail.file, tail.flipped)
             self.repaired.append(f"one bit at byte {tail.flipped.offset} of {tail.file.name}")
-        if verdict.may_lack_start:
+        if manifest.torn_at is not None and not verdict.is_sound:
+            # Its end had been synced, then, and a rebuild finds the tables that it listed.
+            raise CorruptionError("the manifest has lost its end")
+        if verdict.lacks_start:
             self.lost.append(
                 "the start of the write-ahead log, and some tables may be newer: ANY record may"
                 " be missing or outdated, deleted ones may be back, and writes may be applied twice"
@@ -98,8 +103,7 @@ class DamagedStore:
                 " last writes may be kept in part, or be applied twice"
             )
         self.wal_is_cut = verdict.may_lack_end
-        if tail is not None:
-            tail.drop()
+        verdict.drop_torn_ends()
 
     def get(self, family: ColumnFamily, key: bytes) -> bytes | None:
         """Return the value of ``key``, or None; CorruptionError if its block is damaged."""
@@ -270,7 +274,7 @@ def _link_table(source: str, target: str) -> None:
     (os.link if source.endswith(".sst") else shutil.copyfile)(source, target)
 
 
-def _flip(file: Path, bit: wal.Bit) -> None:
+def _flip(file: Path, bit: Bit) -> None:
     with open(file, "r+b", buffering=0) as stream:
         (byte,) = os.pread(stream.fileno(), 1, bit.offset)
         os.pwrite(stream.fileno(), bytes([byte ^ bit.mask]), bit.offset)

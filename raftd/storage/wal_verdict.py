@@ -4,14 +4,17 @@ RocksDB replays the files that it finds, so it does not notice that one is gone 
 The manifest and the files beside the database tell where the WAL must begin and how far it must go.
 """
 
+import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from raftd.storage import wal
 from raftd.storage.bounds import SIDE_BOUNDS, check_wal_position, recorded_bounds
+from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import CorruptionError, Position
-from raftd.storage.last_opening import SIDE_OPENED, wal_of_last_opening
+from raftd.storage.last_opening import SIDE_OPENED, Opening, last_opening
+from raftd.storage.manifest import Manifest, file_of
 from raftd.storage.sync_mark import SYNC_MARK_FILE, read_sync_mark
 
 EVIDENCE: Final = (f"{SIDE_BOUNDS}.json", f"{SIDE_OPENED}.json", SYNC_MARK_FILE)
@@ -24,7 +27,7 @@ class Expected:
 
     recorded: Position  # By the bounds.
     synced: int  # All writes up to this sequence number have been durable.
-    opening: int | None  # The number of the WAL file that the last opening made, if it is known.
+    opening: Opening | None
 
     @classmethod
     def read(cls, data_dir: Path) -> "Expected":
@@ -33,7 +36,7 @@ class Expected:
         return cls(
             bounds.position,
             max(read_sync_mark(data_dir), bounds.sequence),
-            wal_of_last_opening(data_dir, bounds.opens),
+            last_opening(data_dir, bounds.opens),
         )
 
 
@@ -42,12 +45,16 @@ class Verdict:
     """The state of a WAL."""
 
     db_path: Path
+    manifest: Manifest
     expected: Expected
     reached: Position  # The last write before the tail, and the newest file.
     tail: wal.Tail | None
     lacks_start: bool  # The oldest file is lost, and the tables have some of its writes.
-    may_lack_start: bool  # Or nothing of it is left, and the manifest lists no flush to judge by.
-    ends_before_tables: bool
+
+    @property
+    def ends_before_tables(self) -> bool:
+        """Whether the tables have writes that the WAL has lost."""
+        return self.reached.sequence < self.manifest.sequence
 
     @property
     def may_lack_end(self) -> bool:
@@ -58,8 +65,33 @@ class Verdict:
             or (self.tail is not None and (bool(self.tail.damage) or not self.tail.never_synced))
         )
 
+    @property
+    def is_sound(self) -> bool:
+        """Whether a start would accept it."""
+        try:
+            self.require_sound()
+        except (CorruptionError, IdentityError):
+            return False
+        return True
+
+    def cuts(self, *, for_reading: bool = False) -> dict[Path, int]:
+        """Return the sizes that leave out the torn ends of files; see `wal.Tail.cuts`."""
+        # A copy of the file could fail on the full disk that has caused such a tail.
+        is_kept = self.tail is not None and self.tail.is_only_cut and for_reading
+        cuts = {} if self.tail is None or is_kept else self.tail.cuts
+        if self.manifest.torn_at is not None:
+            cuts[file_of(self.db_path, self.manifest.number)] = self.manifest.torn_at
+        return cuts
+
+    def drop_torn_ends(self) -> None:
+        """Truncate the files, durably."""
+        for file, size in self.cuts().items():
+            with open(file, "r+b") as stream:
+                stream.truncate(size)
+                os.fsync(stream.fileno())
+
     def require_sound(self) -> None:
-        """Raise CorruptionError or IdentityError unless the only defect is a torn tail."""
+        """Raise CorruptionError or IdentityError unless the only defects are torn ends."""
         # If the newest file is gone too, the bounds say more about the loss.
         if self.lacks_start and self.reached.wal >= self.expected.recorded.wal:
             raise CorruptionError(f"the start of the write-ahead log in {self.db_path} is lost")
@@ -76,54 +108,49 @@ class Verdict:
 
 
 def judge(
-    db_path: Path, manifest: wal.Manifest, expected: Expected, *, verify_all: bool = False
+    db_path: Path, manifest: Manifest, expected: Expected, *, verify_all: bool = False
 ) -> Verdict:
     """Examine the WAL of a database that is not open for writing; see `wal.inspect`."""
     sequence, tail = wal.inspect(db_path, manifest, expected.synced, verify_all=verify_all)
     files = wal.live_files(db_path, manifest)
-    lacks_start = bool(files) and _follows_a_lost_file(files[0], manifest, expected.opening)
-    is_doubtful = False
-    if not files or wal.first_sequence(files[0]) is None:
-        # A power loss can do that too, but not to a file that a flush has synced.
-        flushed = wal.flushed_before(db_path / f"MANIFEST-{_manifest_number(db_path):06}")
-        oldest = int(files[0].stem) if files else manifest.first_file
-        lacks_start |= flushed > oldest or _tables_reach(files[1:], manifest)
-        is_doubtful = not flushed and len(files) != 1 and manifest.sequence > 0
-    return Verdict(
-        db_path,
-        expected,
-        Position(sequence, wal.newest_number(db_path)),
-        tail,
-        lacks_start,
-        may_lack_start=lacks_start or is_doubtful,
-        ends_before_tables=sequence < manifest.sequence,
-    )
+    if not files:
+        # Only a flush of all column families would have left the tables consistent.
+        lacks_start = manifest.sequence > 0 and manifest.flushed != manifest.first_file
+    else:
+        oldest = int(files[0].stem)
+        lacks_start = _follows_a_lost_file(oldest, manifest, expected.opening) or (
+            wal.first_sequence(files[0]) is None and _was_synced(oldest, files[1:], manifest)
+        )
+    reached = Position(sequence, wal.newest_number(db_path))
+    return Verdict(db_path, manifest, expected, reached, tail, lacks_start)
 
 
-def _follows_a_lost_file(oldest: Path, manifest: wal.Manifest, opening: int | None) -> bool:
-    """Return whether a file that the tables do not replace came before ``oldest``.
+def _follows_a_lost_file(oldest: int, manifest: Manifest, opening: Opening | None) -> bool:
+    """Return whether a file that the tables do not replace came before the file ``oldest``.
 
     A flush sets ``first_file`` to the number of a file. An opening sets it to the number after that
     of the newest file, and then gives two consecutive numbers to a new WAL file and a new manifest.
     RocksDB also begins a manifest when the old one is large. After that, only ``opening`` tells
     which file is the first of this run.
     """
-    number, current = int(oldest.stem), _manifest_number(oldest.parent)
-    if number == manifest.first_file or number + 1 == current:
+    if oldest == manifest.first_file:
         return False
-    if opening is None or opening + 1 == manifest.first_file:  # An earlier release has opened it.
-        return number > current
-    return number > opening
+    # The count of openings misses a start that fails, of this release or of an earlier one.
+    is_just_opened = oldest + 1 == manifest.number and manifest.flushed <= manifest.first_file
+    if opening is None or opening.wal + 1 == manifest.first_file or is_just_opened:
+        return oldest > manifest.number
+    return oldest > opening.wal
 
 
-def _manifest_number(db_path: Path) -> int:
-    return int((db_path / "CURRENT").read_bytes().removeprefix(b"MANIFEST-"))
-
-
-def _tables_reach(later_files: list[Path], manifest: wal.Manifest) -> bool:
-    """Return whether the tables have the last write of the file before ``later_files``.
-
-    That shows a flush which a new manifest no longer lists. RocksDB closes no empty file.
-    """
+def _was_synced(oldest: int, later_files: list[Path], manifest: Manifest) -> bool:
+    """Return whether a flush has synced the oldest file, so that no power loss can have torn it."""
+    if manifest.flushed > oldest:
+        return True
+    # RocksDB closes no empty file, so the write before the next file is in this one.
     following = next(filter(None, map(wal.first_sequence, later_files)), None)
-    return following is not None and following <= manifest.sequence + 1
+    if following is not None and following <= manifest.sequence + 1:
+        return True
+    # A manifest that was begun after the next file hides the flush that followed. That flush has
+    # almost always ended by then, and a wrong refusal costs less than a wrong state.
+    is_closed = bool(later_files) and int(later_files[0].stem) < manifest.number
+    return is_closed and not manifest.flushed

@@ -63,6 +63,10 @@ def open_store(data_dir, manifest_bytes):
     return store
 
 
+def manifest_in(data_dir):
+    return data_dir / "db" / (data_dir / "db" / "CURRENT").read_text().strip()
+
+
 def copy_of(store, target):
     """Copy the files of an open store that does no flush or compaction, as a kill leaves them."""
 

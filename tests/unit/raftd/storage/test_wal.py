@@ -4,24 +4,25 @@ import errno
 import os
 import random
 import shutil
+import tempfile
 from contextlib import closing
-from functools import partial
 from itertools import pairwise
 
 import pytest
 import rocksdict
 
-from raftd.storage import wal
+from raftd.storage import rocksdb_salvage, wal
 from raftd.storage.bounds import Bounds, save_bounds
 from raftd.storage.damage import clear_damage
 from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, StoreReadError
+from raftd.storage.manifest import Manifest
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_opening import read_manifest
 from raftd.storage.rocksdb_salvage import DamagedStore
 from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftd.storage.wal_verdict import EVIDENCE, Expected, judge
-from tests.torture.store_history import copy_of, open_store
+from tests.torture.store_history import copy_of, manifest_in, open_store
 
 STATE = ColumnFamily.STATE
 PAGE = 4096
@@ -90,12 +91,37 @@ def test_any_loss_of_unsynced_pages_leaves_a_prefix_with_all_synced_writes(store
         if rng.random() < 0.5:
             (copy / SYNC_MARK_FILE).write_bytes(b"")
         before = file.read_bytes()
-        seen = keys_in(copy, lambda path: RocksStore.open_read_only(path, stopped=True))
+        seen = keys_in(copy, read_stopped)
         assert file.read_bytes() == before
         found = keys_in(copy)
         assert seen == found == list(range(max(len(found), SYNCED)))
         lengths.add(len(found))
     assert len(lengths) > 1
+
+
+def read_stopped(data_dir):
+    return RocksStore.open_read_only(data_dir, stopped=True)
+
+
+def crash_with_a_torn_batch(store):
+    """The last batch has lost a page in its first block, and its end."""
+    put(store, SYNCED, 100_000)
+    copy = crash(store)
+    change(newest_wal(copy), 4 * PAGE, bytes(PAGE))
+    os.truncate(newest_wal(copy), 80_000)
+    return copy
+
+
+def test_a_reader_leaves_out_a_batch_that_is_both_zeroed_and_cut(store):
+    copy = crash_with_a_torn_batch(store)
+    assert keys_in(copy, read_stopped) == keys_in(copy) == list(range(SYNCED))
+
+
+def test_a_reader_names_the_temporary_directory_if_it_cannot_use_it(store, monkeypatch):
+    copy = crash_with_a_torn_batch(store)
+    monkeypatch.setattr(tempfile, "tempdir", str(copy / "missing"))
+    with pytest.raises(StoreReadError, match="set TMPDIR"):
+        read_stopped(copy)
 
 
 def test_garbage_after_the_last_record_is_dropped(store, rng):
@@ -118,7 +144,7 @@ def test_a_newer_file_is_not_replayed_after_the_lost_end_of_an_older_one(store, 
     put(store, SYNCED + 1, 200)
     shutil.copy(newest_wal(store.data_dir), copy / "db")
     os.truncate(copy / "db" / older.name, durable + cut)
-    assert keys_in(copy, partial(RocksStore.open_read_only, stopped=True)) == list(range(SYNCED))
+    assert keys_in(copy, read_stopped) == list(range(SYNCED))
     assert keys_in(copy) == list(range(SYNCED))
 
 
@@ -143,7 +169,7 @@ def test_the_loss_of_the_oldest_files_is_refused_and_reported(store, tmp_path, p
             start_another_file(used, number)
         copy = crash(used, "copy")
     assert len(keys_in(shutil.copytree(copy, tmp_path / "intact"))) == SYNCED + 3
-    first, second, *_ = wal.wal_files(copy / "db")
+    first, second, *_ = wal.live_files(copy / "db", read_manifest(copy))
     if loss == "zeroed":
         change(first, 0, bytes(512))
     elif loss in ("emptied", "cut"):
@@ -173,6 +199,17 @@ def test_a_deleted_file_is_noticed_under_a_new_manifest(tmp_path, past):
         start_another_file(store, 2)
         copy = crash(store)
     wal.live_files(copy / "db", read_manifest(copy))[0].unlink()
+    with pytest.raises(CorruptionError, match="start of the write-ahead log"):
+        keys_in(copy)
+
+
+def test_a_manifest_that_follows_the_second_file_is_not_taken_for_an_opening(store):
+    start_another_file(store, SYNCED)
+    copy = crash(store)
+    first, second = wal.wal_files(copy / "db")
+    file = manifest_in(copy).rename(copy / "db" / f"MANIFEST-{int(second.stem) + 1:06}")
+    (copy / "db" / "CURRENT").write_text(f"{file.name}\n")
+    first.unlink()
     with pytest.raises(CorruptionError, match="start of the write-ahead log"):
         keys_in(copy)
 
@@ -229,6 +266,19 @@ def test_a_flush_shows_that_an_empty_oldest_file_had_been_synced(store, tmp_path
         keys_in(copy)
     with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
         assert "writes may be applied twice" in damaged.lost[0]
+
+
+def test_salvage_goes_on_without_side_files_that_cannot_be_opened(store, tmp_path, monkeypatch):
+    copy = crash(store)
+
+    def failing(file, *args, **keywords):
+        if file.parent == copy:
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return open(file, *args, **keywords)
+
+    monkeypatch.setattr(rocksdb_salvage, "open", failing, raising=False)
+    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
+        assert len(list(damaged.scan(STATE, b"0", b"1"))) == SYNCED
 
 
 def test_salvage_goes_on_without_side_files_that_cannot_be_read(store, tmp_path, monkeypatch):
@@ -418,7 +468,7 @@ def test_a_flush_vouches_only_for_the_writes_up_to_its_own(store, tmp_path, faul
     (tmp_path / "000020.log").write_bytes(data[ends[2] :] if lost else bytes(PAGE))
     (tmp_path / "000021.log").write_bytes(b"")
     readable = store.position().sequence - (2 if lost else 1)
-    manifest = wal.Manifest(first_file=10, sequence=readable + is_in_a_table)
+    manifest = Manifest(first_file=10, sequence=readable + is_in_a_table)
     tail = wal.inspect(tmp_path, manifest, synced=0).tail
     assert (tail.file.name, tail.offset) == ("000020.log", 0)
     assert tail.damage == (wal.FLUSHED_LATER if is_in_a_table else "")

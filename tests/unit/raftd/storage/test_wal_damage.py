@@ -1,4 +1,4 @@
-"""Random damage to the WAL files of random stores.
+"""Random damage to the WAL files and the manifests of random stores.
 
 A start refuses the store or keeps a prefix of its writes, a reader agrees with it, and salvage
 reports what it loses.
@@ -10,14 +10,16 @@ from contextlib import closing
 import pytest
 
 from raftd.storage import wal
+from raftd.storage.fragments import read_record
 from raftd.storage.identity import IdentityError
-from raftd.storage.kvstore import CorruptionError
+from raftd.storage.kvstore import ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore
 from tests.torture.store_history import (
     MANIFEST_SIZES,
     copy_of,
     families_of,
+    manifest_in,
     open_store,
     write,
     writes_in,
@@ -29,7 +31,7 @@ REFUSED = "refused"
 def crashed_store(folder, rng):
     """Return the files that a crash leaves, their writes, and those that the sync mark covers.
 
-    There are too few flushes for a compaction. The manual has the limit that one can cause.
+    There are too few flushes for a compaction, which would change files while they are copied.
     """
     manifest_bytes, count = rng.choice(MANIFEST_SIZES), rng.randint(4, 14)
     marked = rng.choice([0, rng.randint(0, count), count])
@@ -43,18 +45,26 @@ def crashed_store(folder, rng):
             store.sync()
         if rng.random() < 0.4:
             store._tables[families_of(number)[0]].flush()
+        if rng.random() < 0.2:  # This begins a manifest too, if the old one is large.
+            store._tables[0].set_options({"max_write_buffer_number": "5"})
     with closing(store):
         return copy_of(store, folder / "crashed"), count, marked
 
 
-def damage(file, rng):
-    data = bytearray(file.read_bytes())
+def starts_of_records(data):
     starts = [0]
     while starts[-1] < len(data):
-        starts.append(wal._read_batch(data, starts[-1], verify=False)[2])
+        starts.append(read_record(data, starts[-1], verify=False)[1])
+    return starts
+
+
+def damage(file, rng):
+    data = bytearray(file.read_bytes())
+    starts = starts_of_records(data)
     kind = rng.choice(["gone", "cut", "zeroed"])
     offset = rng.choice([0, rng.choice(starts), rng.randint(0, len(data))])
     if kind == "zeroed":
+        del data[rng.choice([len(data), rng.randint(offset, len(data))]) :]
         sector = slice(offset - offset % 512, offset - offset % 512 + 512)
         data[sector] = bytes(len(data[sector]))
     else:
@@ -82,6 +92,8 @@ def test_no_damage_passes_for_a_prefix(tmp_path, rng, attempt):
         copy = shutil.copytree(intact, tmp_path / f"copy-{trial}")
         files = wal.wal_files(copy / "db")
         chosen = {rng.choice([files[0], rng.choice(files)]) for _ in range(rng.randint(1, 3))}
+        if trial >= 4:
+            chosen = {manifest_in(copy)}
         how = [damage(file, rng) for file in sorted(chosen)]
         with closing(DamagedStore(copy, tmp_path / f"work-{trial}", lambda _: None)) as damaged:
             salvaged = writes_in(damaged)
@@ -93,3 +105,31 @@ def test_no_damage_passes_for_a_prefix(tmp_path, rng, attempt):
         assert outcome(RocksStore.open, copy) == seen, how
         assert seen is not None, how
         assert seen == REFUSED or seen >= marked, how
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("attempt", range(40))
+def test_a_power_loss_during_a_write_to_the_manifest_is_no_damage(tmp_path, rng, attempt):
+    count = rng.randint(1, 6)
+    with closing(open_store(tmp_path / "running", MANIFEST_SIZES[-1])) as store:
+        for number in range(count):
+            write(store, number, rng)
+        # The record of a flush has the first and the last key of its table.
+        batch = store.new_batch()
+        batch.put(ColumnFamily.STATE, b"k" * rng.choice([600, 3000, 40_000]), b"")
+        store.write(batch)
+        store.sync()
+        copy = copy_of(store, tmp_path / "crashed")
+        store._tables[ColumnFamily.STATE].flush()
+        file = manifest_in(copy)
+        old, new = file.read_bytes(), bytearray((store.data_dir / "db" / file.name).read_bytes())
+        for table in (store.data_dir / "db").glob("*.sst"):
+            shutil.copy(table, copy / "db")
+    sectors = range(len(old) // 512 * 512, len(new), 512)
+    for start in rng.sample(sectors, rng.choice([1, rng.randint(1, len(sectors))])):
+        new[start : start + 512] = bytes(len(new[start : start + 512]))
+    file.write_bytes(old + new[len(old) :])
+    with closing(DamagedStore(copy, tmp_path / "work", lambda _: None)) as damaged:
+        assert (writes_in(damaged), damaged.lost, damaged.wal_is_cut) == (count, [], False)
+    assert outcome(RocksStore.open_read_only, copy, stopped=True) == count
+    assert outcome(RocksStore.open, copy) == count
