@@ -215,6 +215,9 @@ class KeyValueStore(Protocol):
     def recovered(self) -> Position:
         """The WAL's position when the store was opened."""
 
+    def note_opening(self, opens: int) -> None:
+        """Note that the bounds have counted this opening, as number ``opens``. Blocks."""
+
     def position(self) -> Position:
         """Return the WAL's position. After a sync, a restart finds at least this one."""
 

@@ -10,8 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftd.storage import manifest, wal
-from raftd.storage.bounds import recorded_bounds
-from raftd.storage.data_dir import DB_DIR, write_file
+from raftd.storage.data_dir import DB_DIR, exists, write_file
 from raftd.storage.identity import decode_json, encode_json
 from raftd.storage.kvstore import CorruptionError
 from raftd.storage.sync_mark import database_id
@@ -30,20 +29,36 @@ class Opening(NamedTuple):
 
 def forget_opening(data_dir: Path) -> None:
     """Remove the record, durably, before the database is opened for writing."""
-    (data_dir / f"{SIDE_OPENED}.json").unlink(missing_ok=True)
+    file = data_dir / f"{SIDE_OPENED}.json"
+    if exists(file):
+        # A killed node may have left a record unsynced, which must not be torn from now on.
+        with contextlib.suppress(FileNotFoundError):  # In a new database.
+            _sync_manifest(data_dir / DB_DIR)
+        file.unlink()
     sync_dir(data_dir)
 
 
-def record_opening(data_dir: Path) -> None:
-    """Record the opening that has just ended. A full disk is no reason to fail it."""
-    db_path = data_dir / DB_DIR
+def look_at_opening(db_path: Path) -> Opening | None:
+    """Describe the opening that has just ended, before the first write; None if that fails."""
+    try:
+        return Opening(wal.newest_number(db_path), *_sync_manifest(db_path))
+    except OSError:
+        return None
+
+
+def _sync_manifest(db_path: Path) -> tuple[int, int]:
+    """Return the number of the manifest, and a size up to which it is durable now."""
+    number = manifest.current_number(db_path)
+    with open(manifest.file_of(db_path, number), "rb") as stream:
+        size = manifest.scan(stream.read()).end
+        os.fsync(stream.fileno())
+    return number, size
+
+
+def record_opening(data_dir: Path, opening: Opening, opens: int) -> None:
+    """Record an opening that the bounds have counted. A full disk is no reason to fail it."""
     with contextlib.suppress(OSError):
-        number = manifest.current_number(db_path)
-        with open(manifest.file_of(db_path, number), "rb") as stream:
-            size = manifest.scan(stream.read()).end
-            os.fsync(stream.fileno())  # A compaction may just have added a record.
-        values = Opening(wal.newest_number(db_path), number, size)._asdict()
-        values |= {"database": database_id(data_dir), "opens": recorded_bounds(data_dir).opens}
+        values = opening._asdict() | {"database": database_id(data_dir), "opens": opens}
         write_file(data_dir, SIDE_OPENED, encode_json(values))
 
 
@@ -51,13 +66,11 @@ def last_opening(data_dir: Path, opens: int) -> Opening | None:
     """Return the record; None if there is none, or it is outdated.
 
     Args:
-        opens: The count of openings in the bounds. The recorded opening may have added one. An
-            earlier release adds more, and leaves the record as it is.
+        opens: The count in the bounds. An earlier release raises it, and leaves the record.
     """
     try:
         values = decode_json((data_dir / f"{SIDE_OPENED}.json").read_bytes(), SIDE_OPENED)
-        opening = Opening(*(values[name] for name in Opening._fields))
+        is_current = (values["database"], values["opens"]) == (database_id(data_dir), opens)
+        return Opening(*(values[name] for name in Opening._fields)) if is_current else None
     except (OSError, KeyError, CorruptionError):
         return None
-    is_current = values["database"] == database_id(data_dir) and opens - values["opens"] in (0, 1)
-    return opening if is_current else None

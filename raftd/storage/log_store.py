@@ -304,6 +304,7 @@ class LogStore:
         self.kv.write(batch)
         self._written = self.hard_state, self.applied
         self._sync_and_raise_bounds(self._bounds.position)
+        self.kv.note_opening(self.opens)
 
     # -- raft.Storage ----------------------------------------------------------------------------
 

@@ -24,6 +24,7 @@ class Manifest:
     sequence: int
     number: int = 0  # Manifests, tables and WAL files are numbered in one series.
     flushed: int = 0  # See `Records`.
+    newest_table: int = 0
     torn_at: int | None = None  # The rest of the file must be left out, or RocksDB refuses it.
 
 

@@ -56,9 +56,9 @@ from raftd.storage.kvstore import (
     StoreReadError,
     StoreWriteError,
 )
-from raftd.storage.last_opening import forget_opening, record_opening
+from raftd.storage.last_opening import forget_opening, look_at_opening, record_opening
 from raftd.storage.refused import SIDE_REFUSED
-from raftd.storage.rocksdb_opening import open_database, read_manifest
+from raftd.storage.rocksdb_opening import open_database, read_manifest, remove_links
 from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
 from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions, pinned_in
@@ -183,8 +183,7 @@ class RocksStore:
                 self._db.close()
                 raise
             self._cleanup = cleanup.pop_all()
-        if not read_only:
-            record_opening(data_dir)
+        self._opening = None if read_only else look_at_opening(self._db_path)
         self._handles = [
             self._db.get_column_family_handle(family.name.lower()) for family in ColumnFamily
         ]
@@ -422,6 +421,11 @@ class RocksStore:
 
     # -- the rest --------------------------------------------------------------------------------
 
+    def note_opening(self, opens: int) -> None:
+        """Record this opening for the next one; see `raftd.storage.last_opening`."""
+        if self._opening is not None:
+            record_opening(self.data_dir, self._opening, opens)
+
     def position(self) -> Position:
         """Return the newest sequence number, and the number of the newest WAL file."""
         self._check_open()
@@ -606,3 +610,4 @@ def _prepare_opening(data_dir: Path, verdict: Verdict | None) -> None:
             write_file(data_dir, SIDE_INCOMPLETE, TERM_UNKNOWN)
         verdict.drop_torn_ends()
     forget_opening(data_dir)
+    remove_links(data_dir)

@@ -1,8 +1,10 @@
 """Opens a RocksDB database, and says why it cannot be opened. See `raftd.storage.rocksdb`."""
 
 import contextlib
+import shutil
 import tempfile
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +22,7 @@ from raftd.storage.rocksdb_space import sizes_for
 from raftwire.limits import MIB
 
 _ROCKSDICT_FILE: Final = "rocksdict-config.json"
+_LINKS_PREFIX: Final = "raftd-links-"
 _NOT_WRITABLE: Final = (HostFault.DISK_FULL, HostFault.READ_ONLY, HostFault.FILE_PERMISSION)
 
 
@@ -87,9 +90,19 @@ def open_database(
             raise error from error.__cause__
 
 
+def remove_links(data_dir: Path) -> None:
+    """Remove the temporary folders that killed readers have left in a data directory."""
+    for folder in data_dir.glob(f"{_LINKS_PREFIX}*"):
+        shutil.rmtree(folder, ignore_errors=True)
+
+
 def _link_files(db_path: Path, cuts: Mapping[Path, int], cleanup: contextlib.ExitStack) -> Path:
     """Return a temporary folder with links to the files, and shortened copies of ``cuts``."""
-    links = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="raftd-")))
+    try:
+        folder = tempfile.TemporaryDirectory(prefix=_LINKS_PREFIX)
+    except OSError:  # As in a container with a read-only root.
+        folder = tempfile.TemporaryDirectory(prefix=_LINKS_PREFIX, dir=db_path.parent)
+    links = Path(cleanup.enter_context(folder))
     for file in db_path.iterdir():
         if file in cuts:
             with open(file, "rb") as stream:
@@ -110,19 +123,19 @@ def read_manifest(data_dir: Path, opening: Opening | None = None) -> Manifest:
     file = manifest.file_of(db_path, number)
     data = file.read_bytes() if exists(file) else b""
     try:
-        first_file, sequence = _ask_rocksdb(data_dir, {})
+        found = _ask_rocksdb(data_dir, {})
     except CorruptionError:
         if opening is None or (torn_at := manifest.find_tear(data)) is None:
             raise
-        first_file, sequence = _ask_rocksdb(data_dir, {file: torn_at})
+        found = _ask_rocksdb(data_dir, {file: torn_at})
     end, flushed = manifest.scan(data[:torn_at])
     if opening is not None and opening.manifest == number and end < opening.manifest_bytes:
         raise CorruptionError(f"the list of tables in {file} has lost its end")
-    return Manifest(first_file, sequence, number, flushed, torn_at)
+    return replace(found, number=number, flushed=flushed, torn_at=torn_at)
 
 
-def _ask_rocksdb(data_dir: Path, cuts: Mapping[Path, int]) -> tuple[int, int]:
-    """Return ``first_file`` and ``sequence`` of the manifest."""
+def _ask_rocksdb(data_dir: Path, cuts: Mapping[Path, int]) -> Manifest:
+    """Return the part of a manifest that RocksDB reports."""
     options = options_for(None)
     options.set_wal_dir(str(data_dir))  # There is no WAL file in it.
     with contextlib.ExitStack() as cleanup:
@@ -130,5 +143,9 @@ def _ask_rocksdb(data_dir: Path, cuts: Mapping[Path, int]) -> tuple[int, int]:
             data_dir / DB_DIR, options, MemoryBudget(), cleanup, read_only=True, cuts=cuts
         )
         cleanup.callback(database.close)
-        first_file = database.property_int_value("rocksdb.min-log-number-to-keep") or 0
-        return first_file, database.latest_sequence_number()
+        tables = (int(Path(table["name"]).stem) for table in database.live_files())
+        return Manifest(
+            first_file=database.property_int_value("rocksdb.min-log-number-to-keep") or 0,
+            sequence=database.latest_sequence_number(),
+            newest_table=max(tables, default=0),
+        )

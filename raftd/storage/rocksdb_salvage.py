@@ -89,9 +89,6 @@ class DamagedStore:
                 break
             _flip(tail.file, tail.flipped)
             self.repaired.append(f"one bit at byte {tail.flipped.offset} of {tail.file.name}")
-        if manifest.torn_at is not None and not verdict.is_sound:
-            # Its end had been synced, then, and a rebuild finds the tables that it listed.
-            raise CorruptionError("the manifest has lost its end")
         if verdict.lacks_start:
             self.lost.append(
                 "the start of the write-ahead log, and some tables may be newer: ANY record may"
@@ -103,6 +100,10 @@ class DamagedStore:
                 " last writes may be kept in part, or be applied twice"
             )
         self.wal_is_cut = verdict.may_lack_end
+        tables = (int(file.stem) for file in db_path.glob("*.sst") if file.stem.isdigit())
+        if verdict.lacks_start and max(tables, default=0) > manifest.newest_table:
+            # Then it is the manifest that has lost something: the flush that replaced that file.
+            raise CorruptionError("the newest tables are not listed")
         verdict.drop_torn_ends()
 
     def get(self, family: ColumnFamily, key: bytes) -> bytes | None:

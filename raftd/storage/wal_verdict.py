@@ -11,7 +11,6 @@ from typing import Final
 
 from raftd.storage import wal
 from raftd.storage.bounds import SIDE_BOUNDS, check_wal_position, recorded_bounds
-from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import CorruptionError, Position
 from raftd.storage.last_opening import SIDE_OPENED, Opening, last_opening
 from raftd.storage.manifest import Manifest, file_of
@@ -64,15 +63,6 @@ class Verdict:
             or self.reached.wal < self.expected.recorded.wal
             or (self.tail is not None and (bool(self.tail.damage) or not self.tail.never_synced))
         )
-
-    @property
-    def is_sound(self) -> bool:
-        """Whether a start would accept it."""
-        try:
-            self.require_sound()
-        except (CorruptionError, IdentityError):
-            return False
-        return True
 
     def cuts(self, *, for_reading: bool = False) -> dict[Path, int]:
         """Return the sizes that leave out the torn ends of files; see `wal.Tail.cuts`."""
@@ -135,9 +125,9 @@ def _follows_a_lost_file(oldest: int, manifest: Manifest, opening: Opening | Non
     """
     if oldest == manifest.first_file:
         return False
-    # The count of openings misses a start that fails, of this release or of an earlier one.
+    # A failed start of an earlier release opens the database, and leaves the record in force.
     is_just_opened = oldest + 1 == manifest.number and manifest.flushed <= manifest.first_file
-    if opening is None or opening.wal + 1 == manifest.first_file or is_just_opened:
+    if opening is None or is_just_opened:
         return oldest > manifest.number
     return oldest > opening.wal
 

@@ -305,6 +305,9 @@ class MemoryStore:
     def compaction_backlog(self) -> int:
         return 0
 
+    def note_opening(self, opens: int) -> None:
+        pass
+
     def pinned_bytes(self) -> int:
         return 0
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from unittest import mock
 
 from raftd.storage import rocksdb
+from raftd.storage.bounds import Bounds, recorded_bounds, save_bounds
 from raftd.storage.data_dir import INITIALIZING
 from raftd.storage.kvstore import ColumnFamily
 from raftd.storage.rocksdb import RocksStore
@@ -47,7 +48,7 @@ def writes_in(store):
     return None if any(map(any, found[count:])) else count
 
 
-def open_store(data_dir, manifest_bytes):
+def open_store(data_dir, manifest_bytes, *, is_recorded=True):
     """Open or create a store with another limit for the size of its manifest."""
 
     def options(*args, **keywords):
@@ -56,11 +57,18 @@ def open_store(data_dir, manifest_bytes):
         return made
 
     with mock.patch.object(rocksdb, "options_for", options):
-        if data_dir.exists():
-            return RocksStore.open(data_dir)
-        store = RocksStore.create(data_dir)
+        store = (RocksStore.open if data_dir.exists() else RocksStore.create)(data_dir)
     store.side_delete(INITIALIZING)
+    count_opening(store, is_recorded=is_recorded)
     return store
+
+
+def count_opening(store, *, is_recorded=True):
+    """Do as the log store does; that of an earlier release keeps no record."""
+    opens = recorded_bounds(store.data_dir).opens + 1
+    save_bounds(store, Bounds(opens=opens))
+    if is_recorded:
+        store.note_opening(opens)
 
 
 def manifest_in(data_dir):

@@ -14,7 +14,7 @@ from raftd.storage.rocksdb_opening import read_manifest
 from raftd.storage.wal_verdict import Expected
 from tests.torture import store_history
 from tests.torture.power import ForgetfulDisk, missing
-from tests.torture.store_history import MANIFEST_SIZES, writes_in
+from tests.torture.store_history import MANIFEST_SIZES, open_store, writes_in
 
 
 @pytest.fixture
@@ -55,6 +55,6 @@ def test_no_power_cut_looks_like_damage(disk, rng, attempt):
             seen = writes_in(reader)
         assert seen is not None
         assert seen >= durable
-        with closing(RocksStore.open(data_dir)) as store:
+        with closing(open_store(data_dir, MANIFEST_SIZES[-1])) as store:
             assert writes_in(store) == seen
         durable = seen

@@ -174,6 +174,14 @@ def test_a_torn_end_of_the_wal_is_dropped(node: Node) -> None:
     assert node.terminate() == 0
 
 
+def test_a_torn_end_of_the_manifest_is_dropped(node: Node) -> None:
+    with open(max(node.data_dir.glob("db/MANIFEST-*")), "ab") as manifest:
+        manifest.write(b"\x01\x02\x03\x04\x00\x04\x01" + bytes(1024))  # Its sectors are lost.
+    node.start()
+    assert answers(node), node.last_lines()
+    read_all(node)
+
+
 def test_check_config_takes_a_torn_end_of_the_wal_for_no_damage(node: Node) -> None:
     with open(largest(node.data_dir, "*.log"), "ab") as wal:
         wal.write(b"\x01\x02\x03\x04\x20\x00\x01" + bytes(1024))  # A header, and lost sectors.

@@ -6,13 +6,12 @@ import random
 import shutil
 import tempfile
 from contextlib import closing
-from itertools import pairwise
+from itertools import pairwise, product
 
 import pytest
 import rocksdict
 
 from raftd.storage import rocksdb_salvage, wal
-from raftd.storage.bounds import Bounds, save_bounds
 from raftd.storage.damage import clear_damage
 from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, StoreReadError
@@ -22,11 +21,12 @@ from raftd.storage.rocksdb_opening import read_manifest
 from raftd.storage.rocksdb_salvage import DamagedStore
 from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftd.storage.wal_verdict import EVIDENCE, Expected, judge
-from tests.torture.store_history import copy_of, manifest_in, open_store
+from tests.torture.store_history import copy_of, count_opening, manifest_in, open_store
 
 STATE = ColumnFamily.STATE
 PAGE = 4096
 SYNCED = 40
+STARTS = ("this runs", "this fails", "earlier runs", "earlier fails")
 
 
 def put(store, number, size):
@@ -52,6 +52,7 @@ def store(tmp_path):
     """An open store with 40 synced keys; a copy of its directory is what a crash leaves."""
     made = RocksStore.create(tmp_path / "running")
     made.side_delete("initializing")
+    count_opening(made)
     for number in range(SYNCED):
         put(made, number, 200)
         made.sync()
@@ -117,11 +118,39 @@ def test_a_reader_leaves_out_a_batch_that_is_both_zeroed_and_cut(store):
     assert keys_in(copy, read_stopped) == keys_in(copy) == list(range(SYNCED))
 
 
-def test_a_reader_names_the_temporary_directory_if_it_cannot_use_it(store, monkeypatch):
+def test_without_a_temporary_directory_a_reader_uses_the_data_directory(store, monkeypatch):
     copy = crash_with_a_torn_batch(store)
+    before = set(copy.iterdir())
     monkeypatch.setattr(tempfile, "tempdir", str(copy / "missing"))
+    assert keys_in(copy, read_stopped) == list(range(SYNCED))
+    assert set(copy.iterdir()) == before
+    with closing(read_stopped(copy)) as reader:
+        (folder,) = set(copy.iterdir()) - before
+        killed = crash(reader, "killed")
+    assert keys_in(killed) == list(range(SYNCED))
+    assert not (killed / folder.name).exists()
+
+
+def test_a_reader_names_the_temporary_directory_if_that_is_full(store, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    copy = crash_with_a_torn_batch(store)
+    monkeypatch.setattr(type(copy), "write_bytes", refuse)
     with pytest.raises(StoreReadError, match="set TMPDIR"):
         read_stopped(copy)
+
+
+def test_salvage_finds_the_tables_that_a_shortened_manifest_does_not_list(store, tmp_path):
+    size = manifest_in(store.data_dir).stat().st_size
+    store.close()
+    copy = crash(store)
+    os.truncate(manifest_in(copy), size)
+    with pytest.raises(CorruptionError):
+        keys_in(copy)
+    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
+        assert len(list(damaged.scan(STATE, b"0", b"1"))) == SYNCED
+        assert damaged.lost
 
 
 def test_garbage_after_the_last_record_is_dropped(store, rng):
@@ -214,23 +243,24 @@ def test_a_manifest_that_follows_the_second_file_is_not_taken_for_an_opening(sto
         keys_in(copy)
 
 
-@pytest.mark.parametrize("failed_start", ["neither", "this release", "earlier release"])
-def test_the_record_of_an_opening_before_a_rollback_is_ignored(store, failed_start):
-    path, opens = store.data_dir, 0
-    store.close()
-    with closing(RocksStore.open(path)) as this:
-        if failed_start != "this release":
-            save_bounds(this, Bounds(opens=(opens := opens + 1)))
-            start_another_file(this, SYNCED - 1)
-        path = crash(this)
-    record = (path / "opened.json").read_bytes()
-    with closing(open_store(path, manifest_bytes=1)) as earlier:
-        if failed_start != "earlier release":
-            save_bounds(earlier, Bounds(opens=opens + 1))
-            start_another_file(earlier, SYNCED - 1)
-        copy = crash(earlier, "upgraded")
-    (copy / "opened.json").write_bytes(record)
-    assert keys_in(copy) == list(range(SYNCED))
+@pytest.mark.parametrize("manifest_bytes", [1, 2**22])
+@pytest.mark.parametrize("starts", [*product(STARTS, repeat=3)], ids=", ".join)
+@pytest.mark.sample(12)
+def test_no_rollback_leaves_a_record_that_refuses_intact_data(store, starts, manifest_bytes):
+    path = crash(store)
+    for turn, start in enumerate(starts):
+        is_earlier, file = start.startswith("earlier"), path / "opened.json"
+        record = file.read_bytes() if file.exists() else None
+        if start.endswith("fails"):
+            opened = RocksStore.open(path)
+        else:
+            opened = open_store(path, manifest_bytes, is_recorded=not is_earlier)
+            start_another_file(opened, SYNCED - 1)
+        with closing(opened):
+            path = crash(opened, f"turn-{turn}")
+        if is_earlier and record is not None:
+            (path / file.name).write_bytes(record)
+    assert keys_in(path) == list(range(SYNCED))
 
 
 def test_a_flipped_bit_at_the_start_of_the_oldest_file_is_repaired(store, tmp_path):
@@ -282,7 +312,6 @@ def test_salvage_goes_on_without_side_files_that_cannot_be_opened(store, tmp_pat
 
 
 def test_salvage_goes_on_without_side_files_that_cannot_be_read(store, tmp_path, monkeypatch):
-    save_bounds(store, Bounds())
     copy = crash(store)
     failing, pread = {(copy / name).stat().st_ino for name in EVIDENCE}, os.pread
 
