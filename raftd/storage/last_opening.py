@@ -1,7 +1,8 @@
 """Records which files RocksDB began when it last opened the database for writing.
 
 They are needed to notice a lost WAL file, and to tell a torn end of the manifest from damage. The
-record may be missing, but it must never describe an earlier opening.
+record may be missing. It is outdated only if an earlier release has opened the database since
+without counting that in the bounds, as its failed starts and its recoveries do.
 """
 
 import contextlib

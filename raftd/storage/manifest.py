@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from raftd.storage import fragments
 from raftd.storage.data_dir import exists
 from raftd.storage.fragments import FRAGMENT, Unreadable
+from raftd.storage.kvstore import ColumnFamily
 
 _FLUSH: Final = re.compile(rb"\x02([\x80-\xff]*[\x00-\x7f])\x09")
 """The start of the record of a flush: the tag of the log number, that number as a varint, and the
@@ -23,7 +24,8 @@ class Manifest:
     # The newest write that a flush has put into a table. It synced the WAL up to there first.
     sequence: int
     number: int = 0  # Manifests, tables and WAL files are numbered in one series.
-    flushed: int = 0  # See `Records`.
+    flushed: int = 0  # See `Records` for this and the next.
+    is_of_opening: bool = False
     newest_table: int = 0
     torn_at: int | None = None  # The rest of the file must be left out, or RocksDB refuses it.
 
@@ -35,6 +37,7 @@ class Records(NamedTuple):
     # The WAL file after the newest flush, which has synced all earlier files. An opening counts as
     # a flush. 0 if RocksDB has begun this manifest since, because the previous one was large.
     flushed: int
+    is_of_opening: bool
 
 
 def current_number(db_path: Path) -> int:
@@ -51,14 +54,17 @@ def file_of(db_path: Path, number: int) -> Path:
 
 def scan(data: bytes, *, verify: bool = False) -> Records:
     """Read the records up to the first unreadable one. RocksDB verifies them much faster."""
-    end = flushed = 0
+    end = 0
+    numbers: list[int] = []
     with contextlib.suppress(Unreadable):
         while True:
             head, end = fragments.read_record(data, end, verify=verify)
             if found := _FLUSH.match(head):
-                number = sum((byte & 0x7F) << 7 * place for place, byte in enumerate(found[1]))
-                flushed = max(flushed, number)
-    return Records(end, flushed)
+                varint = enumerate(found[1])
+                numbers.append(sum((byte & 0x7F) << 7 * place for place, byte in varint))
+    # Only an opening flushes all column families, since the default one never has data.
+    is_of_opening = bool(numbers) and numbers.count(numbers[0]) > len(ColumnFamily)
+    return Records(end, max(numbers, default=0), is_of_opening)
 
 
 def find_tear(data: bytes) -> int | None:

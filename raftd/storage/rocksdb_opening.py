@@ -128,10 +128,12 @@ def read_manifest(data_dir: Path, opening: Opening | None = None) -> Manifest:
         if opening is None or (torn_at := manifest.find_tear(data)) is None:
             raise
         found = _ask_rocksdb(data_dir, {file: torn_at})
-    end, flushed = manifest.scan(data[:torn_at])
+    end, flushed, is_of_opening = manifest.scan(data[:torn_at])
     if opening is not None and opening.manifest == number and end < opening.manifest_bytes:
         raise CorruptionError(f"the list of tables in {file} has lost its end")
-    return replace(found, number=number, flushed=flushed, torn_at=torn_at)
+    return replace(
+        found, number=number, flushed=flushed, is_of_opening=is_of_opening, torn_at=torn_at
+    )
 
 
 def _ask_rocksdb(data_dir: Path, cuts: Mapping[Path, int]) -> Manifest:

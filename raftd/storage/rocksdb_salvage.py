@@ -20,12 +20,13 @@ from raftd.storage.kvstore import NOT_SALVAGEABLE, ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_opening import read_manifest
 from raftd.storage.rocksdb_options import options_for
-from raftd.storage.wal_verdict import EVIDENCE, Expected, judge
+from raftd.storage.wal_verdict import EVIDENCE, Expected, Verdict, judge
 from raftwire.limits import MIB
 
 _PAGE: Final = 4096
 _FLIPS_MAX: Final = 16
 _TABLE: Final = re.compile(r"[0-9]+\.sst")
+_TABLE_END: Final = (0x88E241B785F4CFF7).to_bytes(8, "little")
 _FAMILY: Final = re.compile(rb'^\[CFOptions "([a-z]+)"\]', re.MULTILINE)
 _KEY_MARGIN: Final = 32
 """Bytes added to the key width when searching for the next readable key."""
@@ -89,6 +90,8 @@ class DamagedStore:
                 break
             _flip(tail.file, tail.flipped)
             self.repaired.append(f"one bit at byte {tail.flipped.offset} of {tail.file.name}")
+        if _has_lost_flushes(verdict):
+            raise CorruptionError("the newest tables are not listed")
         if verdict.lacks_start:
             self.lost.append(
                 "the start of the write-ahead log, and some tables may be newer: ANY record may"
@@ -100,10 +103,6 @@ class DamagedStore:
                 " last writes may be kept in part, or be applied twice"
             )
         self.wal_is_cut = verdict.may_lack_end
-        tables = (int(file.stem) for file in db_path.glob("*.sst") if file.stem.isdigit())
-        if verdict.lacks_start and max(tables, default=0) > manifest.newest_table:
-            # Then it is the manifest that has lost something: the flush that replaced that file.
-            raise CorruptionError("the newest tables are not listed")
         verdict.drop_torn_ends()
 
     def get(self, family: ColumnFamily, key: bytes) -> bytes | None:
@@ -200,6 +199,27 @@ class DamagedStore:
     def close(self) -> None:
         """Close the copy."""
         self._kv.close()
+
+
+def _has_lost_flushes(verdict: Verdict) -> bool:
+    """Return whether the manifest lacks tables that have writes which the WAL has lost.
+
+    Otherwise it is better than a rebuilt one, which loses more of a damaged table.
+    """
+    manifest = verdict.manifest
+    if manifest.torn_at is not None:
+        return not verdict.is_sound
+    if verdict.reached.wal and not verdict.lacks_start:
+        return False
+    tables = (file for file in verdict.db_path.iterdir() if _TABLE.fullmatch(file.name))
+    return any(int(file.stem) > manifest.newest_table and _is_whole(file) for file in tables)
+
+
+def _is_whole(table: Path) -> bool:
+    """Return whether a table has its footer, unlike one that a crash has interrupted."""
+    with open(table, "rb") as stream:
+        stream.seek(max(0, table.stat().st_size - len(_TABLE_END)))
+        return stream.read() == _TABLE_END
 
 
 def _add_table_for_each_family(db_path: Path, scratch: Path) -> None:

@@ -11,6 +11,7 @@ from typing import Final
 
 from raftd.storage import wal
 from raftd.storage.bounds import SIDE_BOUNDS, check_wal_position, recorded_bounds
+from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import CorruptionError, Position
 from raftd.storage.last_opening import SIDE_OPENED, Opening, last_opening
 from raftd.storage.manifest import Manifest, file_of
@@ -63,6 +64,15 @@ class Verdict:
             or self.reached.wal < self.expected.recorded.wal
             or (self.tail is not None and (bool(self.tail.damage) or not self.tail.never_synced))
         )
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether a start would accept it."""
+        try:
+            self.require_sound()
+        except (CorruptionError, IdentityError):
+            return False
+        return True
 
     def cuts(self, *, for_reading: bool = False) -> dict[Path, int]:
         """Return the sizes that leave out the torn ends of files; see `wal.Tail.cuts`."""
@@ -118,16 +128,14 @@ def judge(
 def _follows_a_lost_file(oldest: int, manifest: Manifest, opening: Opening | None) -> bool:
     """Return whether a file that the tables do not replace came before the file ``oldest``.
 
-    A flush sets ``first_file`` to the number of a file. An opening sets it to the number after that
-    of the newest file, and then gives two consecutive numbers to a new WAL file and a new manifest.
-    RocksDB also begins a manifest when the old one is large. After that, only ``opening`` tells
-    which file is the first of this run.
+    A flush sets ``first_file`` to the number of a file. An opening sets it to an unused number, and
+    then begins a WAL file and, with the next number, a manifest. RocksDB also begins a manifest
+    when the old one is large. After that, only ``opening`` tells which is the first file of a run.
     """
     if oldest == manifest.first_file:
         return False
-    # A failed start of an earlier release opens the database, and leaves the record in force.
-    is_just_opened = oldest + 1 == manifest.number and manifest.flushed <= manifest.first_file
-    if opening is None or is_just_opened:
+    # The manifest goes first: an earlier release may have opened the store without counting it.
+    if manifest.is_of_opening or opening is None:
         return oldest > manifest.number
     return oldest > opening.wal
 

@@ -26,7 +26,7 @@ from tests.torture.store_history import copy_of, count_opening, manifest_in, ope
 STATE = ColumnFamily.STATE
 PAGE = 4096
 SYNCED = 40
-STARTS = ("this runs", "this fails", "earlier runs", "earlier fails")
+STARTS = ("this runs", "this fails", "earlier runs", "earlier fails", "earlier recovers")
 
 
 def put(store, number, size):
@@ -150,7 +150,44 @@ def test_salvage_finds_the_tables_that_a_shortened_manifest_does_not_list(store,
         keys_in(copy)
     with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
         assert len(list(damaged.scan(STATE, b"0", b"1"))) == SYNCED
-        assert damaged.lost
+        assert len(damaged.lost) == 1
+
+
+@pytest.mark.parametrize("loss", ["a sector", "all files"])
+def test_salvage_finds_the_tables_after_a_zeroed_record_if_the_wal_is_damaged(
+    store, tmp_path, loss
+):
+    size = manifest_in(store.data_dir).stat().st_size
+    batch = store.new_batch()
+    batch.put(ColumnFamily.META, b"keeps the WAL", b"")
+    batch.put(STATE, b"z" * 2000, b"makes the record long")
+    store.write(batch)
+    store._tables[STATE].flush()
+    copy = crash(store)
+    change(manifest_in(copy), (size // 512 + 2) * 512, bytes(512))
+    files = wal.wal_files(copy / "db")
+    change(files[0], 0, bytes(512))
+    for file in files if loss == "all files" else ():
+        file.unlink()
+    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
+        assert len(list(damaged.scan(STATE, b"0", b"1"))) == SYNCED
+
+
+def test_an_interrupted_table_makes_salvage_rebuild_nothing(store, tmp_path):
+    start_another_file(store, SYNCED)
+    copy = crash(store)
+    wal.wal_files(copy / "db")[0].unlink()
+    (copy / "db" / "000099.sst").write_bytes(b"the first blocks")
+    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
+        assert not any("rebuilt" in text for text in damaged.lost)
+
+
+def test_only_the_manifest_of_an_opening_looks_like_one(store):
+    with closing(open_store(crash(store), manifest_bytes=2**22)) as reopened:
+        assert read_manifest(reopened.data_dir).is_of_opening
+    with closing(open_store(reopened.data_dir, manifest_bytes=1)) as renewed:
+        start_another_file(renewed, SYNCED)
+        assert not read_manifest(renewed.data_dir).is_of_opening
 
 
 def test_garbage_after_the_last_record_is_dropped(store, rng):
@@ -232,9 +269,11 @@ def test_a_deleted_file_is_noticed_under_a_new_manifest(tmp_path, past):
         keys_in(copy)
 
 
-def test_a_manifest_that_follows_the_second_file_is_not_taken_for_an_opening(store):
-    start_another_file(store, SYNCED)
-    copy = crash(store)
+def test_a_manifest_that_follows_the_second_file_is_not_taken_for_an_opening(tmp_path):
+    with closing(open_store(tmp_path / "running", manifest_bytes=1)) as store:
+        put(store, 0, 200)
+        start_another_file(store, 1)
+        copy = crash(store)
     first, second = wal.wal_files(copy / "db")
     file = manifest_in(copy).rename(copy / "db" / f"MANIFEST-{int(second.stem) + 1:06}")
     (copy / "db" / "CURRENT").write_text(f"{file.name}\n")
@@ -253,6 +292,9 @@ def test_no_rollback_leaves_a_record_that_refuses_intact_data(store, starts, man
         record = file.read_bytes() if file.exists() else None
         if start.endswith("fails"):
             opened = RocksStore.open(path)
+        elif start.endswith("recovers"):
+            opened = RocksStore.open(path)
+            start_another_file(opened, SYNCED - 1)
         else:
             opened = open_store(path, manifest_bytes, is_recorded=not is_earlier)
             start_another_file(opened, SYNCED - 1)
