@@ -37,7 +37,7 @@ class Records(NamedTuple):
     # The WAL file after the newest flush, which has synced all earlier files. An opening counts as
     # a flush. 0 if RocksDB has begun this manifest since, because the previous one was large.
     flushed: int
-    is_of_opening: bool
+    is_of_opening: bool  # The opening of an existing database has begun it.
 
 
 def current_number(db_path: Path) -> int:

@@ -114,11 +114,16 @@ def inspect(
         except Unreadable as error:
             complete = manifest.sequence if sequence is None else sequence
             damage, flipped = _diagnose(data, error.offset, sequence, synced)
+            later_files = tuple(files[position + 1 :])
+            # An intact batch is unreadable only because the file before it has lost its end.
+            is_closed = bool(later_files) or fragments.first_defect(data, offset) is None
             if complete < synced:
                 damage = "it had been flushed to the disk"
             elif complete < manifest.sequence:
                 damage = FLUSHED_LATER
-            later_files = tuple(files[position + 1 :])
+            elif is_closed and manifest.torn_at is not None:
+                # Dropping both ends would delete that table, and with it the only copy.
+                damage = "the manifest has lost records, which may list a table written after it"
             size = len(data) - offset + sum(later.stat().st_size for later in later_files)
             is_cut = not later_files and fragments.is_cut(data, error.offset)
             never_synced = is_cut and complete == synced

@@ -26,9 +26,12 @@ def disk(tmp_path):
 
 
 def is_known_limit(data_dir):
-    """A compaction began a manifest while a closed WAL file was unsynced; see man/backup.md."""
+    """A closed WAL file is torn, and so is the manifest, or it is new; see man/backup.md."""
     manifest = read_manifest(data_dir, Expected.read(data_dir).opening)
     files = wal.live_files(data_dir / "db", manifest)
+    if manifest.torn_at is not None:
+        tail = wal.inspect(data_dir / "db", manifest, synced=0).tail
+        return tail is not None and tail.damage.startswith("the manifest has lost")
     is_torn = len(files) > 1 and wal.first_sequence(files[0]) is None
     return is_torn and not manifest.flushed and int(files[1].stem) < manifest.number
 

@@ -173,6 +173,30 @@ def test_salvage_finds_the_tables_after_a_zeroed_record_if_the_wal_is_damaged(
         assert len(list(damaged.scan(STATE, b"0", b"1"))) == SYNCED
 
 
+@pytest.mark.parametrize("loss", ["a sector", "its end"])
+def test_zeros_in_the_manifest_do_not_excuse_a_loss_in_a_closed_file(store, tmp_path, loss):
+    size = manifest_in(store.data_dir).stat().st_size
+    record = newest_wal(store.data_dir).stat().st_size // SYNCED
+    batch = store.new_batch()
+    batch.put(ColumnFamily.META, b"keeps the WAL", b"")
+    batch.put(STATE, b"z" * 2000, b"makes the record long")
+    store.write(batch)
+    store._tables[STATE].flush()
+    put(store, SYNCED, 200)
+    copy = crash(store)
+    (copy / SYNC_MARK_FILE).unlink()
+    change(manifest_in(copy), (size // 512 + 2) * 512, bytes(512))
+    closed = wal.wal_files(copy / "db")[0]
+    if loss == "a sector":
+        change(closed, PAGE, bytes(512))
+    else:
+        os.truncate(closed, 10 * record)
+    with pytest.raises(CorruptionError, match="the manifest has lost records"):
+        keys_in(copy)
+    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
+        assert len(list(damaged.scan(STATE, b"0", b"1"))) >= SYNCED
+
+
 def test_an_interrupted_table_makes_salvage_rebuild_nothing(store, tmp_path):
     start_another_file(store, SYNCED)
     copy = crash(store)
