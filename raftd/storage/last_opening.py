@@ -73,5 +73,5 @@ def last_opening(data_dir: Path, opens: int) -> Opening | None:
         values = decode_json((data_dir / f"{SIDE_OPENED}.json").read_bytes(), SIDE_OPENED)
         is_current = (values["database"], values["opens"]) == (database_id(data_dir), opens)
         return Opening(*(values[name] for name in Opening._fields)) if is_current else None
-    except (OSError, KeyError, CorruptionError):
+    except (FileNotFoundError, KeyError, CorruptionError):
         return None

@@ -13,7 +13,7 @@ import rocksdict
 from raftd.storage import manifest
 from raftd.storage.damage import is_io_error
 from raftd.storage.data_dir import DB_DIR, cannot_open, exists
-from raftd.storage.host_faults import HostFault
+from raftd.storage.host_faults import HostFault, host_fault
 from raftd.storage.kvstore import CorruptionError, LockedError, StoreReadError
 from raftd.storage.last_opening import Opening
 from raftd.storage.manifest import Manifest
@@ -73,12 +73,18 @@ def open_database(
         # Each recovery mode of RocksDB would refuse a torn end, or replay parts of it.
         try:
             return open_at(_link_files(db_path, cuts, cleanup))
-        except OSError as error:
+        except (OSError, StoreReadError) as error:
+            if host_fault(error) not in (HostFault.DISK_FULL, HostFault.READ_ONLY):
+                raise
             raise StoreReadError(
                 f"a file in {db_path} has a torn end, and no copy without it can be made in the"
-                f" temporary directory ({error}); set TMPDIR to a directory with"
+                f" temporary directory ({error.__cause__ or error}); set TMPDIR to a directory with"
                 f" {sum(cuts.values()) // MIB + 1} MiB of free space, then repeat the command"
             ) from error
+    if read_only and not exists(db_path / _ROCKSDICT_FILE):
+        # rocksdict would create it, and its owner could then lock out the node's user.
+        with contextlib.suppress(OSError):
+            return open_at(_link_files(db_path, {}, cleanup))
     try:
         return open_at(db_path)
     except StoreReadError as error:

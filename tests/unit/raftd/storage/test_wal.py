@@ -131,13 +131,34 @@ def test_without_a_temporary_directory_a_reader_uses_the_data_directory(store, m
     assert not (killed / folder.name).exists()
 
 
-def test_a_reader_names_the_temporary_directory_if_that_is_full(store, monkeypatch):
-    def refuse(*_):
+@pytest.mark.parametrize("writer", ["copy", "rocksdict"])
+def test_a_reader_names_the_temporary_directory_if_that_is_full(store, monkeypatch, writer):
+    copy, opening = crash_with_a_torn_batch(store), rocksdict.Rdict
+
+    def refuse(path, *args, **keywords):
+        if path == str(copy / "db"):
+            return opening(path, *args, **keywords)
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    copy = crash_with_a_torn_batch(store)
-    monkeypatch.setattr(type(copy), "write_bytes", refuse)
+    patched = (type(copy), "write_bytes") if writer == "copy" else (rocksdict, "Rdict")
+    monkeypatch.setattr(*patched, refuse)
     with pytest.raises(StoreReadError, match="set TMPDIR"):
+        read_stopped(copy)
+
+
+def test_a_reader_creates_no_file_in_the_database(store):
+    copy = crash(store)
+    (copy / "db" / "rocksdict-config.json").unlink()
+    before = set((copy / "db").iterdir())
+    assert keys_in(copy, read_stopped) == list(range(SYNCED))
+    assert set((copy / "db").iterdir()) == before
+
+
+def test_a_record_of_the_opening_that_cannot_be_read_is_an_io_error(store):
+    copy = crash(store)
+    (copy / "opened.json").unlink()
+    (copy / "opened.json").symlink_to("opened.json")
+    with pytest.raises(StoreReadError, match="may well be intact"):
         read_stopped(copy)
 
 
