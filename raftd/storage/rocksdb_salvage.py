@@ -5,7 +5,7 @@ import os
 import re
 import shutil
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -15,7 +15,7 @@ import rocksdict
 from raftd.storage.bounds import SIDE_BOUNDS
 from raftd.storage.data_dir import DB_DIR, cannot_open
 from raftd.storage.fragments import Bit
-from raftd.storage.host_faults import host_fault
+from raftd.storage.host_faults import HostFault, host_fault
 from raftd.storage.kvstore import NOT_SALVAGEABLE, ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_opening import read_manifest
@@ -64,8 +64,12 @@ class DamagedStore:
         self._damaged_tables: set[str] = set()
         _copy_files((data_dir / DB_DIR).iterdir(), self._copy / DB_DIR, progress)
         for name in EVIDENCE:
-            with suppress(OSError):  # Without bounds.json, the result is reported as incomplete.
+            try:
                 _copy_files([data_dir / name], self._copy, lambda _: None)
+            except OSError as error:
+                # A lost file counts as missing. An intact one may be the only sign of a loss.
+                if host_fault(error) is not HostFault.DISK_ERROR:
+                    raise
         self.expected = Expected.read(self._copy)
         try:
             self._repair_wal()

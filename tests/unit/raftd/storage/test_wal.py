@@ -398,6 +398,21 @@ def test_salvage_goes_on_without_side_files_that_cannot_be_opened(store, tmp_pat
         assert len(list(damaged.scan(STATE, b"0", b"1"))) == SYNCED
 
 
+@pytest.mark.parametrize("name", EVIDENCE)
+@pytest.mark.parametrize(("mode", "number"), [("rb", errno.EACCES), ("wb", errno.ENOSPC)])
+def test_salvage_ignores_no_intact_side_file(store, tmp_path, monkeypatch, name, mode, number):
+    copy = crash(store)
+
+    def failing(file, *args, **keywords):
+        if (file.name, *args) == (name, mode):
+            raise OSError(number, os.strerror(number))
+        return open(file, *args, **keywords)
+
+    monkeypatch.setattr(rocksdb_salvage, "open", failing, raising=False)
+    with pytest.raises(OSError, match=os.strerror(number)):
+        DamagedStore(copy, tmp_path / "work", lambda done: None)
+
+
 def test_salvage_goes_on_without_side_files_that_cannot_be_read(store, tmp_path, monkeypatch):
     copy = crash(store)
     failing, pread = {(copy / name).stat().st_ino for name in EVIDENCE}, os.pread
