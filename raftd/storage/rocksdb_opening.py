@@ -1,6 +1,7 @@
 """Opens a RocksDB database, and says why it cannot be opened. See `raftd.storage.rocksdb`."""
 
 import contextlib
+import os
 import shutil
 import tempfile
 from collections.abc import Mapping
@@ -69,22 +70,22 @@ def open_database(
                 " damaged"
             ) from error
 
-    if cuts:
-        # Each recovery mode of RocksDB would refuse a torn end, or replay parts of it.
+    # Each recovery mode of RocksDB would refuse a torn end, or replay parts of it.
+    if cuts or (read_only and _would_lock_out_owner(db_path)):
+        cuts = cuts or {}
         try:
             return open_at(_link_files(db_path, cuts, cleanup))
         except (OSError, StoreReadError) as error:
-            if host_fault(error) not in (HostFault.DISK_FULL, HostFault.READ_ONLY):
+            fault = host_fault(error)
+            # RocksDB is denied the database's own files, not the new folder.
+            is_denied = isinstance(error, StoreReadError) and fault is HostFault.FILE_PERMISSION
+            if is_denied or fault not in _NOT_WRITABLE:
                 raise
             raise StoreReadError(
-                f"a file in {db_path} has a torn end, and no copy without it can be made in the"
-                f" temporary directory ({error.__cause__ or error}); set TMPDIR to a directory with"
+                f"{db_path} must be read through a folder in the temporary directory, which cannot"
+                f" be made ({error.__cause__ or error}); set TMPDIR to a directory with"
                 f" {sum(cuts.values()) // MIB + 1} MiB of free space, then repeat the command"
             ) from error
-    if read_only and not exists(db_path / _ROCKSDICT_FILE):
-        # rocksdict would create it, and its owner could then lock out the node's user.
-        with contextlib.suppress(OSError):
-            return open_at(_link_files(db_path, {}, cleanup))
     try:
         return open_at(db_path)
     except StoreReadError as error:
@@ -94,6 +95,15 @@ def open_database(
             return open_at(_link_files(db_path, {}, cleanup))
         except (OSError, StoreReadError):
             raise error from error.__cause__
+
+
+def _would_lock_out_owner(db_path: Path) -> bool:
+    """Return whether rocksdict would create its file for another user than the node's."""
+    return (
+        not exists(db_path / _ROCKSDICT_FILE)
+        and exists(db_path)
+        and db_path.stat().st_uid != os.geteuid()
+    )
 
 
 def remove_links(data_dir: Path) -> None:

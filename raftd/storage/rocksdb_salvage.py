@@ -4,7 +4,7 @@ import errno
 import os
 import re
 import shutil
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,7 +15,7 @@ import rocksdict
 from raftd.storage.bounds import SIDE_BOUNDS
 from raftd.storage.data_dir import DB_DIR, cannot_open
 from raftd.storage.fragments import Bit
-from raftd.storage.host_faults import HostFault, host_fault
+from raftd.storage.host_faults import HostFault, explain, host_fault
 from raftd.storage.kvstore import NOT_SALVAGEABLE, ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_opening import read_manifest
@@ -58,18 +58,11 @@ class DamagedStore:
         self.repaired: list[str] = []
         self.lost: list[str] = []
         self.holes: list[Hole] = []
-        self.wal_is_cut = False
         self._work = work
         self._copy = work / "copy"
         self._damaged_tables: set[str] = set()
-        _copy_files((data_dir / DB_DIR).iterdir(), self._copy / DB_DIR, progress)
-        for name in EVIDENCE:
-            try:
-                _copy_files([data_dir / name], self._copy, lambda _: None)
-            except OSError as error:
-                # A lost file counts as missing. An intact one may be the only sign of a loss.
-                if host_fault(error) is not HostFault.DISK_ERROR:
-                    raise
+        _copy_files(data_dir / DB_DIR, self._copy / DB_DIR, progress)
+        self.wal_is_cut = not _copy_evidence(data_dir, self._copy)
         self.expected = Expected.read(self._copy)
         try:
             self._repair_wal()
@@ -106,7 +99,7 @@ class DamagedStore:
                 "the end of the write-ahead log, and some tables are newer than the damage: the"
                 " last writes may be kept in part, or be applied twice"
             )
-        self.wal_is_cut = verdict.may_lack_end
+        self.wal_is_cut |= verdict.may_lack_end
         verdict.drop_torn_ends()
 
     def get(self, family: ColumnFamily, key: bytes) -> bytes | None:
@@ -114,7 +107,7 @@ class DamagedStore:
         return self._kv.get(family, key)
 
     def read_bounds(self) -> bytes | None:
-        """Return the contents of bounds.json, with zeros where they cannot be read, or None."""
+        """Return the contents of bounds.json; None if it is missing or cannot be read."""
         return self._kv.side_read(SIDE_BOUNDS)
 
     def scan(self, family: ColumnFamily, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -269,11 +262,28 @@ def _rebuild(data_dir: Path) -> RocksStore:
     return RocksStore.open_read_only(data_dir)
 
 
-def _copy_files(files: Iterable[Path], target: Path, progress: Callable[[int], None]) -> None:
-    """Copy the files that exist; pages that the disk cannot read become zeros."""
+def _copy_evidence(data_dir: Path, target: Path) -> bool:
+    """Copy the side files; return False if one is unreadable, for it could have shown a loss."""
+    is_whole = True
+    for name in EVIDENCE:
+        try:
+            data = (data_dir / name).read_bytes()
+        except FileNotFoundError:
+            continue
+        except OSError as error:
+            if explain(error) is not HostFault.DISK_ERROR:
+                raise
+            is_whole = False
+        else:
+            (target / name).write_bytes(data)
+    return is_whole
+
+
+def _copy_files(source: Path, target: Path, progress: Callable[[int], None]) -> None:
+    """Copy the files of a folder; pages that the disk cannot read become zeros."""
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
     done = 0
-    for file in filter(Path.is_file, files):
+    for file in filter(Path.is_file, source.iterdir()):
         size = file.stat().st_size
         with open(file, "rb", buffering=0) as stream, open(target / file.name, "wb") as copy:
             for offset in range(0, size, MIB):

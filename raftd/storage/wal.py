@@ -39,7 +39,7 @@ class Tail:
     flipped: Bit | None = None  # The bit that makes the batch readable again, if there is one.
     # The WAL ends within the batch, whose other fragments are intact. RocksDB skips such a tail.
     is_only_cut: bool = False
-    # The file ends within the first batch after the last sync, as when a process dies in a write
+    # The WAL ends within the first batch after the last sync, as when a process dies in a write
     # or its disk is full. Any other tail could also be synced batches with a lost sector.
     never_synced: bool = False
 
@@ -124,10 +124,14 @@ def inspect(
             elif is_closed and manifest.torn_at is not None:
                 # Dropping both ends would delete that table, and with it the only copy.
                 damage = "the manifest has lost records, which may list a table written after it"
-            size = len(data) - offset + sum(later.stat().st_size for later in later_files)
-            is_cut = not later_files and fragments.is_cut(data, error.offset)
+            later_bytes = sum(later.stat().st_size for later in later_files)
+            size = len(data) - offset + later_bytes
+            # RocksDB begins an empty file when it is closed after a failed write.
+            is_cut = not later_bytes and fragments.is_cut(data, error.offset)
             never_synced = is_cut and complete == synced
-            is_only_cut = is_cut and fragments.first_defect(data, offset) == error.offset
+            is_only_cut = (
+                is_cut and not later_files and fragments.first_defect(data, offset) == error.offset
+            )
             tail = Tail(file, offset, later_files, size, damage, flipped, is_only_cut, never_synced)
             return Contents(complete, tail)
     return Contents(manifest.sequence if sequence is None else sequence, None)

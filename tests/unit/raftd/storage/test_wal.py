@@ -7,11 +7,12 @@ import shutil
 import tempfile
 from contextlib import closing
 from itertools import pairwise, product
+from pathlib import Path
 
 import pytest
 import rocksdict
 
-from raftd.storage import rocksdb_salvage, wal
+from raftd.storage import wal
 from raftd.storage.damage import clear_damage
 from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, StoreReadError
@@ -146,12 +147,43 @@ def test_a_reader_names_the_temporary_directory_if_that_is_full(store, monkeypat
         read_stopped(copy)
 
 
-def test_a_reader_creates_no_file_in_the_database(store):
+def without_a_temporary_folder(monkeypatch, number):
+    def refuse(**_):
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(tempfile, "TemporaryDirectory", refuse)
+
+
+def test_a_reader_names_the_temporary_directory_if_it_may_write_nowhere(store, monkeypatch):
+    copy = crash_with_a_torn_batch(store)
+    without_a_temporary_folder(monkeypatch, errno.EACCES)
+    with pytest.raises(StoreReadError, match="set TMPDIR"):
+        read_stopped(copy)
+
+
+def test_another_user_creates_no_file_in_the_database(store, monkeypatch):
     copy = crash(store)
     (copy / "db" / "rocksdict-config.json").unlink()
     before = set((copy / "db").iterdir())
+    monkeypatch.setattr(os, "geteuid", lambda: copy.stat().st_uid + 1)
     assert keys_in(copy, read_stopped) == list(range(SYNCED))
+    without_a_temporary_folder(monkeypatch, errno.ENOSPC)
+    with pytest.raises(StoreReadError, match="set TMPDIR"):
+        read_stopped(copy)
     assert set((copy / "db").iterdir()) == before
+
+
+def test_the_owner_needs_no_temporary_directory_without_the_file_of_rocksdict(store, monkeypatch):
+    copy, opening = crash(store), rocksdict.Rdict
+    (copy / "db" / "rocksdict-config.json").unlink()
+
+    def refuse(path, *args, **keywords):
+        if path != str(copy / "db"):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        return opening(path, *args, **keywords)
+
+    monkeypatch.setattr(rocksdict, "Rdict", refuse)
+    assert keys_in(copy) == list(range(SYNCED))
 
 
 def test_a_record_of_the_opening_that_cannot_be_read_is_an_io_error(store):
@@ -385,48 +417,59 @@ def test_a_flush_shows_that_an_empty_oldest_file_had_been_synced(store, tmp_path
         assert "writes may be applied twice" in damaged.lost[0]
 
 
-def test_salvage_goes_on_without_side_files_that_cannot_be_opened(store, tmp_path, monkeypatch):
-    copy = crash(store)
+def fail_to_open(monkeypatch, failing, number):
+    """Let the first opening of a file fail."""
+    opening, pending = Path.open, {failing}
 
-    def failing(file, *args, **keywords):
-        if file.parent == copy:
-            raise OSError(errno.EIO, os.strerror(errno.EIO))
-        return open(file, *args, **keywords)
+    def open_or_fail(file, *args, **keywords):
+        if file in pending:
+            pending.clear()
+            raise OSError(number, os.strerror(number))
+        return opening(file, *args, **keywords)
 
-    monkeypatch.setattr(rocksdb_salvage, "open", failing, raising=False)
-    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
-        assert len(list(damaged.scan(STATE, b"0", b"1"))) == SYNCED
+    monkeypatch.setattr(Path, "open", open_or_fail)
 
 
 @pytest.mark.parametrize("name", EVIDENCE)
-@pytest.mark.parametrize(("mode", "number"), [("rb", errno.EACCES), ("wb", errno.ENOSPC)])
-def test_salvage_ignores_no_intact_side_file(store, tmp_path, monkeypatch, name, mode, number):
+@pytest.mark.parametrize("number", [errno.EIO, errno.ESTALE, errno.EISDIR])
+def test_salvage_reports_a_possible_loss_without_a_side_file_that_cannot_be_read(
+    store, tmp_path, monkeypatch, name, number
+):
     copy = crash(store)
+    fail_to_open(monkeypatch, copy / name, number)
+    with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
+        assert len(list(damaged.scan(STATE, b"0", b"1"))) == SYNCED
+        assert damaged.wal_is_cut
 
-    def failing(file, *args, **keywords):
-        if (file.name, *args) == (name, mode):
-            raise OSError(number, os.strerror(number))
-        return open(file, *args, **keywords)
 
-    monkeypatch.setattr(rocksdb_salvage, "open", failing, raising=False)
+@pytest.mark.parametrize("name", EVIDENCE)
+@pytest.mark.parametrize(
+    ("folder", "number"),
+    [("crashed", errno.EACCES), ("work/copy", errno.ENOSPC), ("work/copy", errno.EIO)],
+)
+def test_salvage_ignores_no_intact_side_file(store, tmp_path, monkeypatch, name, folder, number):
+    copy = crash(store)
+    fail_to_open(monkeypatch, tmp_path / folder / name, number)
     with pytest.raises(OSError, match=os.strerror(number)):
         DamagedStore(copy, tmp_path / "work", lambda done: None)
 
 
-def test_salvage_goes_on_without_side_files_that_cannot_be_read(store, tmp_path, monkeypatch):
+@pytest.mark.parametrize("later", ["no file", "an empty file", "a write"])
+def test_a_cut_write_costs_a_vote_only_if_another_follows(store, tmp_path, later):
+    put(store, SYNCED, 10_000)
     copy = crash(store)
-    failing, pread = {(copy / name).stat().st_ino for name in EVIDENCE}, os.pread
-
-    def read(fd, *args):
-        if os.fstat(fd).st_ino in failing:
-            raise OSError(errno.EIO, os.strerror(errno.EIO))
-        return pread(fd, *args)
-
-    monkeypatch.setattr(os, "pread", read)
+    cut = newest_wal(copy)
+    os.truncate(cut, cut.stat().st_size - 5000)
+    if later != "no file":  # RocksDB begins one when it is closed on a full disk.
+        start_another_file(store, SYNCED + 1)
+        following = shutil.copy(newest_wal(store.data_dir), copy / "db")
+        if later == "an empty file":
+            os.truncate(following, 0)
+    is_in_doubt = later == "a write"
     with closing(DamagedStore(copy, tmp_path / "work", lambda done: None)) as damaged:
-        assert len(list(damaged.scan(STATE, b"0", b"1"))) == SYNCED
-        assert damaged.expected.synced == 0
-        assert set(damaged.read_bounds()) == {0}
+        assert damaged.wal_is_cut == is_in_doubt
+    assert keys_in(copy, read_stopped) == keys_in(copy) == list(range(SYNCED))
+    assert (copy / "incomplete.json").exists() == is_in_doubt
 
 
 def test_a_log_that_ends_between_records_before_a_table_does_is_refused(store, tmp_path):
