@@ -7,6 +7,7 @@ status depends on the error.
 
 import json
 import os
+import stat
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -19,6 +20,7 @@ from raftd.offline.opening import WrongNode
 from raftd.offline.protocol import Arguments, Result, emit
 from raftd.offline.recover import RecoveryRefused
 from raftd.snapshot.format import SnapshotDamaged, SnapshotError, SnapshotRefused
+from raftd.storage.data_dir import DB_DIR
 from raftd.storage.host_faults import host_fault
 from raftd.storage.identity import IdentityError, LaterFormat, NotInitialized, WrongStateMachine
 from raftd.storage.kvstore import (
@@ -102,8 +104,12 @@ def _become_owner(data_dir: str | None) -> None:
         return
     path = Path(data_dir).absolute()
     found = next(p for p in (path, *path.parents) if p.exists()).stat()
+    groups = []
+    if found.st_uid == 0 and found.st_mode & stat.S_IWGRP and (path / DB_DIR).exists():
+        # A volume that belongs to root, and that the node uses through its group.
+        groups, found = [found.st_gid], (path / DB_DIR).stat()
     if found.st_uid != 0:
-        os.setgroups([])
+        os.setgroups(groups)
         os.setgid(found.st_gid)
         os.setuid(found.st_uid)
 

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import shutil
+import stat
 import tempfile
 from collections.abc import Mapping
 from dataclasses import replace
@@ -71,15 +72,12 @@ def open_database(
             ) from error
 
     # Each recovery mode of RocksDB would refuse a torn end, or replay parts of it.
-    if cuts or (read_only and _would_lock_out_owner(db_path)):
+    if cuts or (read_only and _could_lock_out_node(db_path)):
         cuts = cuts or {}
         try:
             return open_at(_link_files(db_path, cuts, cleanup))
         except (OSError, StoreReadError) as error:
-            fault = host_fault(error)
-            # RocksDB is denied the database's own files, not the new folder.
-            is_denied = isinstance(error, StoreReadError) and fault is HostFault.FILE_PERMISSION
-            if is_denied or fault not in _NOT_WRITABLE:
+            if not _is_fault_of_links(error):
                 raise
             raise StoreReadError(
                 f"{db_path} must be read through a folder in the temporary directory, which cannot"
@@ -97,13 +95,20 @@ def open_database(
             raise error from error.__cause__
 
 
-def _would_lock_out_owner(db_path: Path) -> bool:
-    """Return whether rocksdict would create its file for another user than the node's."""
-    return (
-        not exists(db_path / _ROCKSDICT_FILE)
-        and exists(db_path)
-        and db_path.stat().st_uid != os.geteuid()
-    )
+def _could_lock_out_node(db_path: Path) -> bool:
+    """Return whether rocksdict would create its file, and the node may run as another user."""
+    if exists(db_path / _ROCKSDICT_FILE) or not exists(db_path):
+        return False
+    found = db_path.stat()
+    return found.st_uid != os.geteuid() or bool(found.st_mode & stat.S_IWGRP)
+
+
+def _is_fault_of_links(error: Exception) -> bool:
+    """Return whether another temporary directory would avoid an error of a reader."""
+    fault = host_fault(error)
+    if fault is HostFault.FILE_PERMISSION:  # It may be the database that is denied.
+        return isinstance(error, OSError) and _LINKS_PREFIX in str(error.filename)
+    return fault in _NOT_WRITABLE
 
 
 def remove_links(data_dir: Path) -> None:

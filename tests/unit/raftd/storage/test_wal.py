@@ -148,8 +148,8 @@ def test_a_reader_names_the_temporary_directory_if_that_is_full(store, monkeypat
 
 
 def without_a_temporary_folder(monkeypatch, number):
-    def refuse(**_):
-        raise OSError(number, os.strerror(number))
+    def refuse(prefix, **_):
+        raise OSError(number, os.strerror(number), f"/tmp/{prefix}x")
 
     monkeypatch.setattr(tempfile, "TemporaryDirectory", refuse)
 
@@ -161,11 +161,32 @@ def test_a_reader_names_the_temporary_directory_if_it_may_write_nowhere(store, m
         read_stopped(copy)
 
 
-def test_another_user_creates_no_file_in_the_database(store, monkeypatch):
+def test_a_reader_that_may_not_list_the_database_does_not_name_the_temporary_directory(
+    store, monkeypatch
+):
+    copy, opening = crash_with_a_torn_batch(store), tempfile.TemporaryDirectory
+
+    def deny(folder):
+        raise OSError(errno.EACCES, os.strerror(errno.EACCES), str(folder))
+
+    def make_then_deny(**keywords):
+        monkeypatch.setattr(Path, "iterdir", deny)
+        return opening(**keywords)
+
+    monkeypatch.setattr(tempfile, "TemporaryDirectory", make_then_deny)
+    with pytest.raises(StoreReadError, match="chown"):
+        read_stopped(copy)
+
+
+@pytest.mark.parametrize("node_is", ["the owner", "in the group"])
+def test_another_user_creates_no_file_in_the_database(store, monkeypatch, node_is):
     copy = crash(store)
     (copy / "db" / "rocksdict-config.json").unlink()
     before = set((copy / "db").iterdir())
-    monkeypatch.setattr(os, "geteuid", lambda: copy.stat().st_uid + 1)
+    if node_is == "the owner":
+        monkeypatch.setattr(os, "geteuid", lambda: copy.stat().st_uid + 1)
+    else:
+        (copy / "db").chmod(0o770)
     assert keys_in(copy, read_stopped) == list(range(SYNCED))
     without_a_temporary_folder(monkeypatch, errno.ENOSPC)
     with pytest.raises(StoreReadError, match="set TMPDIR"):
@@ -176,6 +197,7 @@ def test_another_user_creates_no_file_in_the_database(store, monkeypatch):
 def test_the_owner_needs_no_temporary_directory_without_the_file_of_rocksdict(store, monkeypatch):
     copy, opening = crash(store), rocksdict.Rdict
     (copy / "db" / "rocksdict-config.json").unlink()
+    (copy / "db").chmod(0o700)
 
     def refuse(path, *args, **keywords):
         if path != str(copy / "db"):
