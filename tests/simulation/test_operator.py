@@ -31,6 +31,11 @@ def test_the_generator_begins_changes():
     assert total.counters["conf_begin"]
 
 
+def test_a_finalize_that_keeps_the_voters_need_not_restore_the_service():
+    # One of two voters is full when a change of learners ends.
+    assert not run_some(20270104701923, 1, 0, {"profile": "operator"}).failures
+
+
 @pytest.fixture
 def cluster():
     """Return a function that starts voters 1 to 3, led by node 1, and nodes 4 to 6 beside them."""

@@ -3,7 +3,7 @@
 ``change_done``
     After a change that is reported done, a write succeeds within two election timeouts, and as many
     voters may stop as the reply has promised. A cluster that did not serve before ``begin`` need
-    not serve until ``finalize``.
+    not serve until ``finalize``, nor after a change that keeps the voters.
 ``change_serves``
     A cluster that served before a command serves after it, whether the change is done or not.
 ``change_advice``
@@ -101,8 +101,10 @@ class OperatorRun(HandicappedRun):
         self.tell("done" if done else f"not done: {answer.error}")
         world.checker.count(f"command_{'done' if done else getattr(answer.error, 'code', 'lost')}")
         if not (disturbed or unreported or self.forced):
-            has_new_voters = self._conf.quorums() != before.quorums()
-            changed = has_new_voters or self._conf.members() != before.members()
+            quorums = self._conf.quorums()
+            changed = quorums != before.quorums() or self._conf.members() != before.members()
+            # A change of learners alone is joint too, with the same voters in both halves.
+            has_new_voters = {*quorums} != {*before.quorums()}
             # `begin` keeps the old voters, so it cannot give back a service that they had lost.
             must_serve = served or (has_new_voters and not self._conf.joint)
             if done and changed and must_serve and command.kind != Change.ABORT:
