@@ -41,13 +41,13 @@ class Shell:
             start_new_session=True,
         )
 
-    def run(self, script):
+    def run(self, script, *, warns=False):
         self.process.stdin.write(f"{script}\necho '{FINISHED}'\n")
         self.process.stdin.flush()
         said = ""
         for line in self.process.stdout:
             if line.startswith(FINISHED):
-                assert "warning" not in said, said
+                assert ("warning" in said) == warns, said
                 return said
             said += line
             if line.startswith("--- failed"):
@@ -150,5 +150,8 @@ def test_the_guide(shell, whole):
     assert issued < {*(shell.folder / "tls" / "issued").iterdir()}
     shell.follow("Renewing again")
     shell.run("raftctl kv put after rotation --timeout 60s")
-    shell.run("raftctl tls revoke --node 3 --yes")
+    # The node has had two certificates of each CA, and a list holds only those of its own.
+    said = shell.run("raftctl tls revoke --node 3 --yes", warns=True)
+    assert "2 revoked" in said
+    assert said.count("warning") == said.count("another CA has signed it") == 2
     assert not any(shell.sections.values()), "the guide has commands that were not run"
