@@ -480,7 +480,10 @@ class Records(Target):
 
     @staticmethod
     def _same(found: Any, again: Callable[[], Any]) -> None:
-        if found is not None and again() != found:
+        if found is None:
+            return
+        decoded = again()
+        if decoded != found and repr(decoded) != repr(found):  # NaN differs from itself.
             raise Finding(f"{found} is different after encoding")
 
 
