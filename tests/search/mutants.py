@@ -241,4 +241,7 @@ def hunt(names: list[str]) -> int:
 
 
 if __name__ == "__main__":
+    known = sorted({one.name for one in HUNTS})
+    if unknown := [name for name in sys.argv[1:] if name not in known]:
+        sys.exit(f"no planted bug is named {', '.join(unknown)}; choose from {', '.join(known)}")
     sys.exit(1 if hunt(sys.argv[1:]) else 0)

@@ -10,6 +10,7 @@ from raft.eraftpb import ConfState
 from raftwire.errors import Code
 from raftwire.peer import HelloReply
 from raftwire.proto.admin_pb2 import MemberChangeRequest as Change, MemberStatusRequest
+from tests.harness.checkers import Violation
 from tests.simulation.campaign import SUITE_START, run_some
 from tests.simulation.engine.swarm import draw
 from tests.simulation.operating.commands import ask
@@ -29,11 +30,6 @@ def test_the_generator_begins_changes():
     total = run_some(0, 4, 0, {"profile": "operator"})
     assert not total.failures
     assert total.counters["conf_begin"]
-
-
-def test_a_finalize_that_keeps_the_voters_need_not_restore_the_service():
-    # One of two voters is full when a change of learners ends.
-    assert not run_some(20270104701923, 1, 0, {"profile": "operator"}).failures
 
 
 @pytest.fixture
@@ -249,6 +245,21 @@ def test_a_cluster_with_full_disks_can_move_to_other_hosts(cluster):
     assert not run.serves(100.0)
     assert done(run, kind=Change.CHANGE, **MOVE).quorum_after.tolerance == 1
     assert run.serves(2 * run.election_ms)
+
+
+def test_a_finalize_that_keeps_the_voters_need_not_restore_the_service(cluster):
+    run = cluster(voters=2)
+    done(run, kind=Change.BEGIN, voters=(1, 2), learners=(4,), addrs={4: "host4"})
+    run.fill(2)
+    run.wait(2000.0)
+    before = run.world.checker.conf
+    assert before.joint
+    assert not run.serves(100.0)
+    answer = change(run, kind=Change.FINALIZE)
+    assert any("node 2 takes no writes" in line for line in answer.response.member_change.warnings)
+    run.check_outcome(Change(kind=Change.FINALIZE), answer, before, served=False)
+    with pytest.raises(Violation, match="change_done"):
+        run.check_outcome(Change(kind=Change.FINALIZE), answer, before, served=True)
 
 
 @pytest.mark.sample(1)

@@ -101,20 +101,25 @@ class OperatorRun(HandicappedRun):
         self.tell("done" if done else f"not done: {answer.error}")
         world.checker.count(f"command_{'done' if done else getattr(answer.error, 'code', 'lost')}")
         if not (disturbed or unreported or self.forced):
-            quorums = self._conf.quorums()
-            changed = quorums != before.quorums() or self._conf.members() != before.members()
-            # A change of learners alone is joint too, with the same voters in both halves.
-            has_new_voters = {*quorums} != {*before.quorums()}
-            # `begin` keeps the old voters, so it cannot give back a service that they had lost.
-            must_serve = served or (has_new_voters and not self._conf.joint)
-            if done and changed and must_serve and command.kind != Change.ABORT:
-                self._check_done(answer.response.member_change)
-            elif served:
-                self.require_service("change_serves", 2, "after the command, but one did before")
+            self.check_outcome(command, answer, before, served)
         if self._conf.joint and rng.random() < 0.5:
             self._lose_majority()
         self._check_advice()
         self._tidy_up()
+
+    def check_outcome(self, command, answer, before, served):
+        """Check the service after a command, given the configuration and the service before it."""
+        quorums = self._conf.quorums()
+        changed = quorums != before.quorums() or self._conf.members() != before.members()
+        # A change of learners alone is joint too, with the same voters in both halves.
+        has_new_voters = {*quorums} != {*before.quorums()}
+        # `begin` keeps the old voters, so it cannot give back a service that they had lost.
+        must_serve = served or (has_new_voters and not self._conf.joint)
+        done = answer.response is not None
+        if done and changed and must_serve and command.kind != Change.ABORT:
+            self._check_done(answer.response.member_change)
+        elif served:
+            self.require_service("change_serves", 2, "after the command, but one did before")
 
     def _is_changing(self):
         """Return whether the leader is still carrying out the command of an earlier round."""
