@@ -24,7 +24,7 @@ from raftd.snapshot.files import set_aside
 from raftd.snapshot.preload import preloaded
 from raftd.state_machine.interface import StateMachine
 from raftd.state_machine.registry import create
-from raftd.storage.data_dir import io_errors, is_initialized
+from raftd.storage.data_dir import close_to_group, io_errors, is_initialized
 from raftd.storage.identity import Identity, check_token, expect
 from raftd.storage.log_store import FIRST_APPLIED, SIDE_INITIALIZING, LogStore
 from raftd.storage.refused import forget_refusal, is_left_over, is_unused
@@ -280,6 +280,8 @@ async def open_member(
     incarnation = (int.from_bytes(os.urandom(8)) >> 11) or 1  # 53 bits: exact in JSON.
     store = await _open_data(config, incarnation, security, log, machine_named)
     try:
+        with io_errors(_directory(config)):
+            close_to_group(_directory(config))
         machine = machine_named(store.identity.state_machine)
         before_loading(store)
         async with preloaded(store.kv, store.load_epoch(), {"": machine, **(machines or {})}):

@@ -7,9 +7,9 @@ status depends on the error.
 
 import json
 import os
-import stat
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
@@ -17,10 +17,10 @@ from raft.errors import InvariantViolation
 from raftd import open_files
 from raftd.offline import backup, check, recover_steps, restore, salvage, show
 from raftd.offline.opening import WrongNode
+from raftd.offline.ownership import become_owner, sharing_new_files
 from raftd.offline.protocol import Arguments, Result, emit
 from raftd.offline.recover import RecoveryRefused
 from raftd.snapshot.format import SnapshotDamaged, SnapshotError, SnapshotRefused
-from raftd.storage.data_dir import DB_DIR
 from raftd.storage.host_faults import host_fault
 from raftd.storage.identity import IdentityError, LaterFormat, NotInitialized, WrongStateMachine
 from raftd.storage.kvstore import (
@@ -75,8 +75,7 @@ def main(argv: list[str]) -> int:
         if "file" in arguments:
             # Open it before dropping privileges: the data's owner may be unable to read it.
             arguments["file"] = os.open(arguments["file"], os.O_RDONLY | os.O_CLOEXEC)
-        _become_owner(arguments.get("data_dir"))
-        emit("result", VERBS[argv[0]](arguments))
+        emit("result", _run(VERBS[argv[0]], arguments))
     except BrokenPipeError:
         return EXIT_FAILED
     except Exception as error:
@@ -84,6 +83,17 @@ def main(argv: list[str]) -> int:
         emit("error", {"code": code, "message": message})
         return status
     return 0
+
+
+def _run(verb: Callable[[Arguments], Result], arguments: Arguments) -> Result:
+    """Run a command so that the node can use the files that it creates."""
+    with ExitStack() as stack:
+        if (data_dir := arguments.get("data_dir")) is not None:
+            become_owner(Path(data_dir))
+        if not arguments.get("read_only"):
+            for directory in filter(None, (data_dir, arguments.get("to"))):
+                stack.enter_context(sharing_new_files(Path(directory)))
+        return verb(arguments)
 
 
 def _report(error: Exception) -> tuple[str, str, int]:
@@ -96,22 +106,6 @@ def _report(error: Exception) -> tuple[str, str, int]:
     if isinstance(error, OSError | MemoryError):
         message = f"{fault.text} ({message}); {fault.advice}"
     return fault.name, message, fault.status
-
-
-def _become_owner(data_dir: str | None) -> None:
-    """If run as root, switch to the data's owner, so that the node can use the new files."""
-    if data_dir is None or os.geteuid() != 0:
-        return
-    path = Path(data_dir).absolute()
-    found = next(p for p in (path, *path.parents) if p.exists()).stat()
-    groups = []
-    if found.st_uid == 0 and found.st_mode & stat.S_IWGRP and (path / DB_DIR).exists():
-        # A volume that belongs to root, and that the node uses through its group.
-        groups, found = [found.st_gid], (path / DB_DIR).stat()
-    if found.st_uid != 0:
-        os.setgroups(groups)
-        os.setgid(found.st_gid)
-        os.setuid(found.st_uid)
 
 
 if __name__ == "__main__":

@@ -96,7 +96,8 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
     """Raise DataDirError unless the directory is usable and safe from other users.
 
     A mode that is too permissive is no error, because Kubernetes widens it whenever it mounts a
-    volume with fsGroup. It is corrected unless ``correct_mode`` is false.
+    volume with fsGroup. It is corrected unless ``correct_mode`` is false. But the group of a
+    directory of root's keeps its rights, since a node may be running there; see `close_to_group`.
     """
     check_name(data_dir)
     try:
@@ -118,8 +119,8 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
             f"{data_dir} is shared by all users; give --data-dir one of this node's own"
         )
     own = found.st_uid == os.geteuid()
-    if own and found.st_mode & 0o022 and correct_mode:
-        data_dir.chmod(0o700)
+    if own and found.st_mode & (0o022 if found.st_uid else 0o002) and correct_mode:
+        data_dir.chmod(0o700 if found.st_uid else found.st_mode & 0o2770)
     # The root of a mounted volume belongs to root, who can change everything anyway.
     elif not own and (found.st_uid != 0 or found.st_mode & 0o002):
         raise DataDirError(
@@ -134,6 +135,13 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
             f"data directory {data_dir} (mode {stat.S_IMODE(found.st_mode):04o}) is not writable"
             f" for user {os.geteuid()}: {explain(cause).text}; {explain(cause).advice}"
         ) from cause
+
+
+def close_to_group(data_dir: Path) -> None:
+    """Make a directory of this user private. Only the node that has locked it may do so."""
+    found = data_dir.stat()
+    if found.st_uid == os.geteuid() and found.st_mode & stat.S_IWGRP:
+        data_dir.chmod(0o700)
 
 
 def exists(path: Path) -> bool:

@@ -99,8 +99,9 @@ def _could_lock_out_node(db_path: Path) -> bool:
     """Return whether rocksdict would create its file, and the node may run as another user."""
     if exists(db_path / _ROCKSDICT_FILE) or not exists(db_path):
         return False
-    found = db_path.stat()
-    return found.st_uid != os.geteuid() or bool(found.st_mode & stat.S_IWGRP)
+    found, user = db_path.stat(), os.geteuid()
+    # A node may use root's database through its group.
+    return found.st_uid != user or (user == 0 and bool(found.st_mode & stat.S_IWGRP))
 
 
 def _is_fault_of_links(error: Exception) -> bool:

@@ -148,23 +148,6 @@ def test_commands_of_root_keep_the_owner_of_the_data(tmp_path: Path) -> None:
         assert {path.stat().st_uid for path in new.rglob("*")} == {65534}
 
 
-@ROOT_ONLY
-def test_commands_of_root_leave_a_volume_of_root_open_to_the_node() -> None:
-    with Cluster(1) as cluster:
-        cluster.start()
-        cluster[1].terminate()
-        data = cluster[1].data_dir
-        cluster.folder.chmod(0o755)
-        (data / "LOCK").unlink()
-        for path in data.rglob("*"):
-            os.chown(path, 65534, 65534)
-        os.chown(data, 0, 2000)  # As Kubernetes leaves it with fsGroup.
-        data.chmod(0o770)
-        assert run_ctl("offline", "check", "--data-dir", str(data), forks=False).code == 0
-        assert data.stat().st_mode & 0o777 == 0o770
-        assert {path.stat().st_uid for path in data.rglob("*")} == {65534}
-
-
 @pytest.mark.long
 @ROOT_ONLY
 def test_unreadable_settings_are_reported_in_one_line(tmp_path: Path) -> None:

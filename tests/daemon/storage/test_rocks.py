@@ -410,7 +410,8 @@ def test_a_directory_that_others_may_use_is_made_private(data_dir: Path, mode: i
     make(data_dir)
     data_dir.chmod(mode)
     RocksStore.open(data_dir).close()
-    assert data_dir.stat().st_mode & 0o777 == 0o700
+    # Root's directory is closed to its group only by a node; see test_group_volumes.
+    assert data_dir.stat().st_mode & 0o777 == (0o700 if os.geteuid() else mode & 0o770)
 
 
 def test_a_shared_directory_is_refused_and_not_changed(data_dir: Path) -> None:

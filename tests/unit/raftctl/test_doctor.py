@@ -398,7 +398,8 @@ def test_a_directory_that_has_lost_its_database_is_still_kept_private(tmp_path):
     (tmp_path / "identity.json").write_text("{}")
     tmp_path.chmod(0o777)
     doctor._inspect_data(tmp_path, facts := DownNode())
-    assert (facts.data_code, tmp_path.stat().st_mode & 0o777) == ("CORRUPT", 0o700)
+    mode = 0o700 if os.geteuid() else 0o770  # A node may use root's directory through its group.
+    assert (facts.data_code, tmp_path.stat().st_mode & 0o777) == ("CORRUPT", mode)
 
 
 def test_damage_does_not_hide_that_the_data_is_another_nodes():

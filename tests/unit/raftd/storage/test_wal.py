@@ -185,8 +185,10 @@ def test_another_user_creates_no_file_in_the_database(store, monkeypatch, node_i
     before = set((copy / "db").iterdir())
     if node_is == "the owner":
         monkeypatch.setattr(os, "geteuid", lambda: copy.stat().st_uid + 1)
-    else:
+    elif os.geteuid() == 0:
         (copy / "db").chmod(0o770)
+    else:
+        pytest.skip("only root's database is used through its group")
     assert keys_in(copy, read_stopped) == list(range(SYNCED))
     without_a_temporary_folder(monkeypatch, errno.ENOSPC)
     with pytest.raises(StoreReadError, match="set TMPDIR"):
@@ -197,7 +199,7 @@ def test_another_user_creates_no_file_in_the_database(store, monkeypatch, node_i
 def test_the_owner_needs_no_temporary_directory_without_the_file_of_rocksdict(store, monkeypatch):
     copy, opening = crash(store), rocksdict.Rdict
     (copy / "db" / "rocksdict-config.json").unlink()
-    (copy / "db").chmod(0o700)
+    (copy / "db").chmod(0o770 if os.geteuid() else 0o700)
 
     def refuse(path, *args, **keywords):
         if path != str(copy / "db"):

@@ -1,0 +1,171 @@
+"""Root's commands on a volume that belongs to root, and that the node uses through its group."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from raftd.storage.data_dir import DirectoryLock, check_data_dir
+from tests.harness.ctl import run_ctl
+from tests.harness.processes import Cluster
+from tests.harness.users import NOBODY, as_nobody
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to become another user")
+
+GROUP = 2000
+PEERS = "1=127.0.0.1:7001"
+
+
+def mount(volume, owner=0, mode=0o2770):
+    """Leave the volume as Kubernetes does with fsGroup; its files belong to ``owner``."""
+    for path in volume.rglob("*"):
+        os.chown(path, owner, GROUP)
+        path.chmod(0o770 if path.is_dir() else 0o660)
+    os.chown(volume, 0, GROUP)
+    volume.chmod(mode)
+
+
+def modes(folder):
+    found = {path: path.lstat() for path in (folder, *folder.rglob("*"))}
+    return {path: (each.st_uid, each.st_gid, each.st_mode) for path, each in found.items()}
+
+
+def denied(volume):
+    """Return the files that the node could not use; fail if it could not lock the directory."""
+    paths = [path for path in (volume, *volume.rglob("*")) if path.exists()]
+    needs = {str(path): os.R_OK | os.W_OK | os.X_OK * path.is_dir() for path in paths}
+
+    def look():
+        check_data_dir(volume)
+        DirectoryLock(volume).release()
+        return [name for name, access in needs.items() if not os.access(name, access)]
+
+    return as_nobody(look, groups=(GROUP,))
+
+
+def ctl(*line, code=0):
+    ran = run_ctl(*map(str, line))
+    assert ran.code == code, ran.err
+
+
+@pytest.fixture(scope="module")
+def stopped():
+    """Return the data directory of a stopped node; ``backup`` lies beside it."""
+    with Cluster(1) as cluster:
+        cluster.start()
+        node = cluster[1]
+        ctl("-s", node.socket, "propose", "hello")
+        ctl("-s", node.socket, "snapshot", "save", node.data_dir.with_name("backup"))
+        node.terminate()
+        yield node.data_dir
+
+
+@pytest.fixture
+def volume(stopped):
+    with tempfile.TemporaryDirectory() as folder:  # Other users cannot enter pytest's.
+        Path(folder).chmod(0o755)
+        yield shutil.copytree(stopped, Path(folder) / "volume")
+
+
+def read_without_a_lock_file(volume, _):
+    (volume / "LOCK").unlink()
+    (volume / "db" / "rocksdict-config.json").unlink()
+    ctl("offline", "info", "--data-dir", volume)
+
+
+def read_without_the_database(volume, _):
+    shutil.rmtree(volume / "db")
+    ctl("offline", "info", "--data-dir", volume, code=9)
+
+
+def find_damage(volume, _):
+    for table in volume.glob("db/*.sst"):
+        table.write_bytes(b"\xff" * 16 + table.read_bytes()[16:])
+    ctl("offline", "check", "--data-dir", volume, code=9)
+
+
+def recover(volume, _):
+    report, plan = volume.with_name("report"), volume.with_name("plan")
+    ctl("recover", "collect", "--data-dir", volume, "--out", report)
+    ctl("recover", "plan", report, "--force", "--out", plan)
+    ctl("recover", "apply", plan, "--data-dir", volume, "--yes")
+    ctl("recover", "verify", "--data-dir", volume)
+
+
+def empty(volume):
+    for path in volume.iterdir():
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+
+
+def restore(volume, stopped):
+    empty(volume)
+    backup = stopped.with_name("backup")
+    ctl("snapshot", "restore", backup, "--id", 1, "--peers", PEERS, "--data-dir", volume)
+
+
+def salvage(volume, stopped):
+    empty(volume)
+    ctl("offline", "salvage", "--data-dir", stopped, "--to", volume)
+
+
+COMMANDS = [read_without_a_lock_file, read_without_the_database, find_damage]
+COMMANDS += [recover, restore, salvage]
+
+
+@pytest.mark.parametrize(
+    ("owner", "mode"), [(0, 0o770), (NOBODY, 0o2770), (4711, 0o775)], ids=["root", "node", "former"]
+)
+@pytest.mark.parametrize("command", COMMANDS)
+def test_the_node_can_use_the_volume_afterwards(volume, stopped, command, owner, mode):
+    mount(volume, owner, mode)
+    command(volume, stopped)
+    assert stat.S_IMODE(volume.stat().st_mode) == mode
+    assert denied(volume) == []
+    assert not any(path.stat().st_mode & 0o007 for path in volume.rglob("*"))
+
+
+@pytest.mark.parametrize("mode", [0o2770, 0o777])
+def test_a_running_node_keeps_its_volume(volume, mode):
+    mount(volume, mode=mode)
+    running = DirectoryLock(volume)
+    try:
+        ctl("offline", "info", "--data-dir", volume, code=4)
+        with Cluster(1) as cluster:
+            cluster[1].start("--data-dir", str(volume))
+            assert cluster[1].wait() == 75
+    finally:
+        running.release()
+    assert denied(volume) == []
+
+
+def test_only_new_files_are_shared(volume, stopped):
+    mount(volume)
+    private = volume.with_name("private")
+    private.mkdir(mode=0o700)
+    for file in (private / "key", volume / "notes"):
+        file.touch(mode=0o600)
+    (volume / "link").symlink_to(private)
+    before = modes(private), modes(volume / "notes")
+    recover(volume, stopped)
+    assert (modes(private), modes(volume / "notes")) == before
+
+
+def test_a_private_directory_stays_private(volume, stopped):
+    restore(volume, stopped)
+    assert not any(mode & 0o077 for _, _, mode in modes(volume).values())
+
+
+def test_a_node_that_runs_as_root_closes_its_directory_to_the_group():
+    with Cluster(1) as cluster:
+        node = cluster[1]
+        node.data_dir.mkdir()
+        for mode in (0o1777, 0o2770):
+            node.data_dir.chmod(mode)
+            cluster.start()
+            node.terminate()
+            assert node.data_dir.stat().st_mode & 0o1777 == 0o700
