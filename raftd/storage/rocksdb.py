@@ -269,6 +269,9 @@ class RocksStore:
                 " data; run the same bootstrap or join again"
             )
         if exists(path / DB_DIR / "CURRENT"):
+            # RocksDB takes a folder that it may not list for one whose files are missing.
+            for folder in (path, path / DB_DIR):
+                os.scandir(folder).close()
             return
         if is_initialized(path):
             raise CorruptionError(

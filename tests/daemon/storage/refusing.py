@@ -66,9 +66,9 @@ def limited(kind, value, data):
 
 
 @contextlib.contextmanager
-def unreadable(name, data):
+def unreadable(name, mode, data):
     is_root = os.geteuid() == 0
-    (data / name).chmod(0)
+    (data / name).chmod(mode)
     if is_root:
         for path in (data.parent, *data.parent.rglob("*")):
             os.chown(path, NOBODY, -1)
@@ -99,7 +99,11 @@ def degrees(kind, source):
         return [partial(limited, resource.RLIMIT_FSIZE, size) for size in (0, 100, 1000, 20_000)]
     if kind == "space":
         return [partial(nearly_full, pages) for pages in (0, 1, 2, 4, 8, 16, 24, 32, 48)]
-    return [partial(unreadable, path.relative_to(source)) for path in (source, *source.rglob("*"))]
+    return [
+        partial(unreadable, path.relative_to(source), mode)
+        for path in (source, *source.rglob("*"))
+        for mode in ((0, 0o300, 0o500, 0o600) if path.is_dir() else (0,))
+    ]
 
 
 def main(kind, source, work):
