@@ -58,6 +58,8 @@ class ClusterSettings:
         for field in fields(self):
             value = getattr(self, field.name)
             if field.name == "planned_change":
+                if not isinstance(value, str):
+                    raise ValueError(f"planned_change must be a string, not {value}")
                 continue
             least = 1 if field.name == "sessions_max" else 0
             if not least <= value < 2**63:

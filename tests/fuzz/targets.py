@@ -480,10 +480,7 @@ class Records(Target):
 
     @staticmethod
     def _same(found: Any, again: Callable[[], Any]) -> None:
-        if found is None:
-            return
-        decoded = again()
-        if decoded != found and repr(decoded) != repr(found):  # NaN differs from itself.
+        if found is not None and again() != found:
             raise Finding(f"{found} is different after encoding")
 
 
