@@ -258,8 +258,9 @@ def test_a_finalize_that_keeps_the_voters_need_not_restore_the_service(cluster):
     answer = change(run, kind=Change.FINALIZE)
     assert any("node 2 takes no writes" in line for line in answer.response.member_change.warnings)
     run.check_outcome(Change(kind=Change.FINALIZE), answer, before, served=False)
+    answer.response.member_change.quorum_after.tolerance = 1
     with pytest.raises(Violation, match="change_done"):
-        run.check_outcome(Change(kind=Change.FINALIZE), answer, before, served=True)
+        run.check_outcome(Change(kind=Change.FINALIZE), answer, before, served=False)
 
 
 @pytest.mark.sample(1)

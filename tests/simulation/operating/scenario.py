@@ -3,7 +3,8 @@
 ``change_done``
     After a change that is reported done, a write succeeds within two election timeouts, and as many
     voters may stop as the reply has promised. A cluster that did not serve before ``begin`` need
-    not serve until ``finalize``, nor after a change that keeps the voters.
+    not serve until ``finalize``, nor after a change that keeps the voters and promises no
+    tolerance.
 ``change_serves``
     A cluster that served before a command serves after it, whether the change is done or not.
 ``change_advice``
@@ -113,9 +114,10 @@ class OperatorRun(HandicappedRun):
         changed = quorums != before.quorums() or self._conf.members() != before.members()
         # A change of learners alone is joint too, with the same voters in both halves.
         has_new_voters = {*quorums} != {*before.quorums()}
-        # `begin` keeps the old voters, so it cannot give back a service that they had lost.
-        must_serve = served or (has_new_voters and not self._conf.joint)
         done = answer.response is not None
+        tolerates = done and answer.response.member_change.quorum_after.tolerance > 0
+        # `begin` keeps the old voters, so it cannot give back a service that they had lost.
+        must_serve = served or ((has_new_voters or tolerates) and not self._conf.joint)
         if done and changed and must_serve and command.kind != Change.ABORT:
             self._check_done(answer.response.member_change)
         elif served:
