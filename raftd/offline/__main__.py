@@ -9,7 +9,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
 
@@ -87,12 +87,11 @@ def main(argv: list[str]) -> int:
 
 def _run(verb: Callable[[Arguments], Result], arguments: Arguments) -> Result:
     """Run a command so that the node can use the files that it creates."""
-    with ExitStack() as stack:
-        if (data_dir := arguments.get("data_dir")) is not None:
-            become_owner(Path(data_dir))
-        if not arguments.get("read_only"):
-            for directory in filter(None, (data_dir, arguments.get("to"))):
-                stack.enter_context(sharing_new_files(Path(directory)))
+    if arguments.get("data_dir") is None:
+        return verb(arguments)
+    data_dir = Path(arguments["data_dir"])
+    become_owner(data_dir)
+    with nullcontext() if arguments.get("read_only") else sharing_new_files(data_dir):
         return verb(arguments)
 
 
