@@ -16,6 +16,7 @@ from raftd.consensus.side_files import check_side_files
 from raftd.legacy.directory import is_being_moved, is_earlier, readable
 from raftd.service.access import group_id
 from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
+from raftd.snapshot.files import files_in
 from raftd.state_machine.registry import UnknownStateMachine, create
 from raftd.storage import keys
 from raftd.storage.damage import refuse_damaged
@@ -190,6 +191,7 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
             elif is_initialized(directory):
                 _require_own_data(config, directory, running)
                 check_side_files(directory)
+                files_in(directory)  # A start lists the snapshots too.
                 yield from _check_left_over(config, directory, running)
                 yield from _check_migration(config, directory, running)
             else:

@@ -9,7 +9,6 @@ import json
 import os
 import sys
 from collections.abc import Callable, Mapping
-from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
 
@@ -17,7 +16,6 @@ from raft.errors import InvariantViolation
 from raftd import open_files
 from raftd.offline import backup, check, recover_steps, restore, salvage, show
 from raftd.offline.opening import WrongNode
-from raftd.offline.ownership import become_owner, sharing_new_files
 from raftd.offline.protocol import Arguments, Result, emit
 from raftd.offline.recover import RecoveryRefused
 from raftd.snapshot.format import SnapshotDamaged, SnapshotError, SnapshotRefused
@@ -75,7 +73,8 @@ def main(argv: list[str]) -> int:
         if "file" in arguments:
             # Open it before dropping privileges: the data's owner may be unable to read it.
             arguments["file"] = os.open(arguments["file"], os.O_RDONLY | os.O_CLOEXEC)
-        emit("result", _run(VERBS[argv[0]], arguments))
+        _become_owner(arguments.get("data_dir"))
+        emit("result", VERBS[argv[0]](arguments))
     except BrokenPipeError:
         return EXIT_FAILED
     except Exception as error:
@@ -83,16 +82,6 @@ def main(argv: list[str]) -> int:
         emit("error", {"code": code, "message": message})
         return status
     return 0
-
-
-def _run(verb: Callable[[Arguments], Result], arguments: Arguments) -> Result:
-    """Run a command so that the node can use the files that it creates."""
-    if arguments.get("data_dir") is None:
-        return verb(arguments)
-    data_dir = Path(arguments["data_dir"])
-    become_owner(data_dir)
-    with nullcontext() if arguments.get("read_only") else sharing_new_files(data_dir):
-        return verb(arguments)
 
 
 def _report(error: Exception) -> tuple[str, str, int]:
@@ -105,6 +94,21 @@ def _report(error: Exception) -> tuple[str, str, int]:
     if isinstance(error, OSError | MemoryError):
         message = f"{fault.text} ({message}); {fault.advice}"
     return fault.name, message, fault.status
+
+
+def _become_owner(data_dir: str | None) -> None:
+    """If run as root, switch to the data's owner, so that the node can use the new files.
+
+    For a directory that belongs to root, see `raftd.storage.group_volume`.
+    """
+    if data_dir is None or os.geteuid() != 0:
+        return
+    path = Path(data_dir).absolute()
+    found = next(p for p in (path, *path.parents) if p.exists()).stat()
+    if found.st_uid != 0:
+        os.setgroups([])
+        os.setgid(found.st_gid)
+        os.setuid(found.st_uid)
 
 
 if __name__ == "__main__":

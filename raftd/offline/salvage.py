@@ -16,7 +16,6 @@ from typing import Final, TypeVar
 from raft.eraftpb import ConfState, Entry, EntryNormal, HardState
 from raftd.legacy import layout
 from raftd.offline.opening import check_node_id, locked
-from raftd.offline.ownership import sharing_new_files
 from raftd.offline.protocol import Arguments, Progress, Result
 from raftd.offline.recover import RecoveryRefused
 from raftd.offline.restore import create_pending
@@ -68,7 +67,6 @@ def run(arguments: Arguments) -> Result:
             raise CorruptionError(f"{source / DB_DIR} is gone", NOT_SALVAGEABLE)
         size = bytes_in(source / DB_DIR)
         with (
-            sharing_new_files(target),
             closing(RocksStore.create(target)) as kv,
             _work_dir(target) as work,
             closing(DamagedStore(source, work, Progress("bytes copied", size))) as damaged,

@@ -266,7 +266,9 @@ class SnapshotStore:
         self.directory = Path(directory)
         self.keep = keep
         self._cluster_id = cluster_id
-        self.directory.mkdir(mode=0o700, exist_ok=True)
+        with io_errors(self.directory):
+            self.directory.mkdir(mode=0o700, exist_ok=True)
+            paths = sorted(self.directory.iterdir())
         self._receiver: PartialDownload | None = None
         self._files: dict[str, SnapshotFile] = {}
         self.pinned: Collection[str] = ()  # Ids that `prune` must keep.
@@ -283,7 +285,7 @@ class SnapshotStore:
         self.damaged: list[Path] = []
         # Ids of partial downloads.
         self._parts: set[str] = set()
-        for path in sorted(self.directory.iterdir()):
+        for path in paths:
             if path.suffix == ".tmp" or (path.suffix == PART and not _ID.fullmatch(path.stem)):
                 with contextlib.suppress(OSError):  # It only takes space.
                     path.unlink()

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from raftd.storage.group_volume import share_with_group
 from raftd.storage.host_faults import explain
 from raftd.storage.kvstore import DataDirError, LockedError, StoreReadError
 from raftwire._folders import sync_dir
@@ -31,6 +32,7 @@ class DirectoryLock:
         """Take the lock; LockedError if another process has it."""
         path = data_dir / LOCK_FILE
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+        share_with_group(data_dir, LOCK_FILE)
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
@@ -119,10 +121,16 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
             f"{data_dir} is shared by all users; give --data-dir one of this node's own"
         )
     own = found.st_uid == os.geteuid()
-    if own and found.st_mode & (0o022 if found.st_uid else 0o002) and correct_mode:
-        data_dir.chmod(0o700 if found.st_uid else found.st_mode & 0o2770)
+    keeps_group = found.st_uid == 0 and found.st_mode & stat.S_IWGRP
+    if own and found.st_mode & (0o002 if keeps_group else 0o022) and correct_mode:
+        data_dir.chmod(found.st_mode & 0o2770 if keeps_group else 0o700)
+    elif not own and found.st_uid == 0 and found.st_mode & 0o002:
+        raise DataDirError(
+            f"data directory {data_dir} belongs to root, and every user may write to it; give"
+            " --data-dir a new directory in it, or make it writable for the node's group alone"
+        )
     # The root of a mounted volume belongs to root, who can change everything anyway.
-    elif not own and (found.st_uid != 0 or found.st_mode & 0o002):
+    elif not own and found.st_uid != 0:
         raise DataDirError(
             f"data directory {data_dir} belongs to user {found.st_uid}, but this process runs as"
             f" user {os.geteuid()}; start raftd as user {found.st_uid}, for example with"
@@ -220,6 +228,7 @@ def write_file(directory: Path, name: str, data: bytes) -> None:
         temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600
     )
     with open(fd, "wb") as file:
+        share_with_group(directory, temporary.name)
         file.write(data)
         file.flush()
         os.fsync(fd)

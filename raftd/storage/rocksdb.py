@@ -31,6 +31,7 @@ from typing import Final, NoReturn
 import rocksdict
 
 from raftd.storage import wal
+from raftd.storage.bounds import SIDE_BOUNDS
 from raftd.storage.damage import clear_damage, is_damage, record_damage, refuse_damaged
 from raftd.storage.data_dir import (
     DB_DIR,
@@ -43,6 +44,7 @@ from raftd.storage.data_dir import (
     is_initialized,
     write_file,
 )
+from raftd.storage.group_volume import share_with_group
 from raftd.storage.growth import SIDE_GROWTH
 from raftd.storage.host_faults import explain, host_fault
 from raftd.storage.incomplete import SIDE_INCOMPLETE, TERM_UNKNOWN
@@ -63,7 +65,7 @@ from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_scans import bounded_iterator, impatient_iterators, walk, walk_back
 from raftd.storage.rocksdb_space import DiskBudget, had_small_compactions, pinned_in
 from raftd.storage.scan_guard import PINNED_SHARE_MAX
-from raftd.storage.sync_mark import SyncMark
+from raftd.storage.sync_mark import SYNC_MARK_FILE, SyncMark
 from raftd.storage.wal_verdict import Expected, Verdict, judge
 from raftwire._folders import sync_dir, sync_parents
 
@@ -167,6 +169,9 @@ class RocksStore:
         self._budget = MemoryBudget()
         is_small = not read_only and had_small_compactions(self._db_path)
         with contextlib.ExitStack() as cleanup:
+            if not read_only:  # The bounds too, because a migration moves them here.
+                written = DB_DIR, SYNC_MARK_FILE, f"{SIDE_BOUNDS}.json"
+                cleanup.callback(share_with_group, data_dir, *written)
             self._db = open_database(
                 self._db_path,
                 options,

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftd.storage.data_dir import DirectoryLock, check_data_dir
+from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import run_ctl
 from tests.harness.processes import Cluster
 from tests.harness.users import NOBODY, as_nobody
@@ -104,6 +105,10 @@ def empty(volume):
 
 def restore(volume, stopped):
     empty(volume)
+    restore_into(volume, stopped)
+
+
+def restore_into(volume, stopped):
     backup = stopped.with_name("backup")
     ctl("snapshot", "restore", backup, "--id", 1, "--peers", PEERS, "--data-dir", volume)
 
@@ -113,8 +118,22 @@ def salvage(volume, stopped):
     ctl("offline", "salvage", "--data-dir", stopped, "--to", volume)
 
 
+def restore_after_a_kill(volume, stopped):
+    restore(volume, stopped)
+    (volume / "initializing.json").touch()
+    for path in volume.rglob("*"):
+        path.chmod(0o700 if path.is_dir() else 0o600)
+    restore_into(volume, stopped)
+
+
+def start_with_a_wrong_id(volume, _):
+    with Cluster(2) as cluster:
+        cluster[2].start("--data-dir", str(volume))
+        assert cluster[2].wait() == 4
+
+
 COMMANDS = [read_without_a_lock_file, read_without_the_database, find_damage]
-COMMANDS += [recover, restore, salvage]
+COMMANDS += [recover, restore, salvage, restore_after_a_kill, start_with_a_wrong_id]
 
 
 @pytest.mark.parametrize(
@@ -143,16 +162,33 @@ def test_a_running_node_keeps_its_volume(volume, mode):
     assert denied(volume) == []
 
 
-def test_only_new_files_are_shared(volume, stopped):
+def test_no_other_files_are_shared(volume, stopped):
     mount(volume)
     private = volume.with_name("private")
     private.mkdir(mode=0o700)
     for file in (private / "key", volume / "notes"):
         file.touch(mode=0o600)
     (volume / "link").symlink_to(private)
+    (volume / "db" / "link").symlink_to(private / "key")
     before = modes(private), modes(volume / "notes")
     recover(volume, stopped)
     assert (modes(private), modes(volume / "notes")) == before
+
+
+def test_a_file_that_cannot_be_shared_does_not_fail_the_store(volume, monkeypatch):
+    def refuse(*_):
+        raise PermissionError
+
+    mount(volume)
+    monkeypatch.setattr(os, "fchown", refuse)
+    RocksStore.open(volume).close()
+    assert (volume / "db" / "CURRENT").stat().st_mode & stat.S_IWGRP == 0
+
+
+def test_a_restore_shares_a_volume_that_was_open_to_all(volume, stopped):
+    mount(volume, mode=0o3777)
+    restore(volume, stopped)
+    assert denied(volume) == []
 
 
 def test_a_private_directory_stays_private(volume, stopped):
@@ -164,7 +200,7 @@ def test_a_node_that_runs_as_root_closes_its_directory_to_the_group():
     with Cluster(1) as cluster:
         node = cluster[1]
         node.data_dir.mkdir()
-        for mode in (0o1777, 0o2770):
+        for mode in (0o1777, 0o2770, 0o757):
             node.data_dir.chmod(mode)
             cluster.start()
             node.terminate()

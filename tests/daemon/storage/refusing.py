@@ -17,6 +17,7 @@ from unittest.mock import patch
 
 from raftd.daemon import exit_status
 from raftd.offline import __main__ as offline
+from raftd.snapshot.files import SnapshotStore
 from raftd.storage.log_check import check_log
 from raftd.storage.log_store import LogStore
 from raftd.storage.rocksdb import RocksStore
@@ -28,6 +29,7 @@ def start(data):
     try:
         with contextlib.closing(RocksStore.open(data)) as kv:
             assert not check_log(LogStore.open(kv)).problems
+            SnapshotStore(data / "snapshots")
     except Exception as error:
         return exit_status(error), str(error)
     return 0, ""

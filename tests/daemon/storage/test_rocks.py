@@ -411,7 +411,8 @@ def test_a_directory_that_others_may_use_is_made_private(data_dir: Path, mode: i
     data_dir.chmod(mode)
     RocksStore.open(data_dir).close()
     # Root's directory is closed to its group only by a node; see test_group_volumes.
-    assert data_dir.stat().st_mode & 0o777 == (0o700 if os.geteuid() else mode & 0o770)
+    keeps_group = os.geteuid() == 0 and mode & stat.S_IWGRP
+    assert data_dir.stat().st_mode & 0o777 == (0o770 if keeps_group else 0o700)
 
 
 def test_a_shared_directory_is_refused_and_not_changed(data_dir: Path) -> None:
@@ -437,6 +438,9 @@ def test_a_directory_of_another_user_is_refused(
     os.chown(data_dir, 0, -1)
     monkeypatch.setattr(os, "geteuid", lambda: 4711)
     RocksStore.open(data_dir).close()
+    data_dir.chmod(0o777)
+    with pytest.raises(DataDirError, match="every user may write to it"):
+        RocksStore.open(data_dir)
 
 
 def test_a_file_in_the_place_of_the_directory(data_dir: Path) -> None:
