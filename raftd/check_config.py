@@ -186,12 +186,12 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
             check_name(directory)
             if parent == directory and _owner_check_applies(directory):
                 check_data_dir(directory, correct_mode=False)
+            files_in(directory)  # A start lists the snapshots.
             if is_being_moved(directory):  # Only a start can finish the move and open the data.
                 _require_identity(config, directory)
             elif is_initialized(directory):
                 _require_own_data(config, directory, running)
                 check_side_files(directory)
-                files_in(directory)  # A start lists the snapshots too.
                 yield from _check_left_over(config, directory, running)
                 yield from _check_migration(config, directory, running)
             else:

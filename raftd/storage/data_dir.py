@@ -122,12 +122,14 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
         )
     own = found.st_uid == os.geteuid()
     keeps_group = found.st_uid == 0 and found.st_mode & stat.S_IWGRP
-    if own and found.st_mode & (0o002 if keeps_group else 0o022) and correct_mode:
+    if own and found.st_mode & (0o1002 if keeps_group else 0o022) and correct_mode:
         data_dir.chmod(found.st_mode & 0o2770 if keeps_group else 0o700)
     elif not own and found.st_uid == 0 and found.st_mode & 0o002:
+        advice = "make it writable for the node's group alone (chgrp, chmod g+rwx,o-w)"
+        if not is_initialized(data_dir):  # Otherwise the node would start without its data.
+            advice += ", or give --data-dir a new directory in it"
         raise DataDirError(
-            f"data directory {data_dir} belongs to root, and every user may write to it; give"
-            " --data-dir a new directory in it, or make it writable for the node's group alone"
+            f"data directory {data_dir} belongs to root, and every user may write to it; {advice}"
         )
     # The root of a mounted volume belongs to root, who can change everything anyway.
     elif not own and found.st_uid != 0:

@@ -227,7 +227,8 @@ class RocksStore:
             for name in ("identity", SIDE_INCOMPLETE, SIDE_GROWTH, SIDE_REFUSED):
                 (path / f"{name}.json").unlink(missing_ok=True)
             clear_damage(path)
-            shutil.rmtree(path / DB_DIR, ignore_errors=True)
+            with contextlib.suppress(FileNotFoundError):
+                shutil.rmtree(path / DB_DIR)
             (path / DB_DIR).mkdir(mode=0o700)
             return cls(path, lock, create=True)
 

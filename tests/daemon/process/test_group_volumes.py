@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftd.storage.data_dir import DirectoryLock, check_data_dir
+from raftd.storage.kvstore import StoreReadError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import run_ctl
 from tests.harness.processes import Cluster
@@ -185,10 +186,24 @@ def test_a_file_that_cannot_be_shared_does_not_fail_the_store(volume, monkeypatc
     assert (volume / "db" / "CURRENT").stat().st_mode & stat.S_IWGRP == 0
 
 
-def test_a_restore_shares_a_volume_that_was_open_to_all(volume, stopped):
-    mount(volume, mode=0o3777)
+@pytest.mark.parametrize("mode", [0o3777, 0o1770])
+def test_a_restore_makes_a_sticky_volume_usable(volume, stopped, mode):
+    mount(volume, mode=mode)
     restore(volume, stopped)
     assert denied(volume) == []
+
+
+def test_the_remains_of_a_killed_restore_are_no_failure_of_the_disk(volume):
+    (volume / "initializing.json").touch()
+    mount(volume)
+    (volume / "db").chmod(0o700)
+
+    def create():
+        with pytest.raises(StoreReadError) as raised:
+            RocksStore.create(volume)
+        return str(raised.value)
+
+    assert "permission is denied" in as_nobody(create, groups=(GROUP,))
 
 
 def test_a_private_directory_stays_private(volume, stopped):

@@ -439,8 +439,12 @@ def test_a_directory_of_another_user_is_refused(
     monkeypatch.setattr(os, "geteuid", lambda: 4711)
     RocksStore.open(data_dir).close()
     data_dir.chmod(0o777)
-    with pytest.raises(DataDirError, match="every user may write to it"):
+    with pytest.raises(DataDirError, match=r"every user may write to it.*o-w\)$"):
         RocksStore.open(data_dir)
+    (empty := data_dir / "empty").mkdir()
+    empty.chmod(0o777)
+    with pytest.raises(DataDirError, match="a new directory in it"):
+        RocksStore.create(empty)
 
 
 def test_a_file_in_the_place_of_the_directory(data_dir: Path) -> None:
