@@ -134,7 +134,7 @@ asyncio.run(main(*sys.argv[1:]))
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("steps", "calls"),
+    ("steps", "calls", "stops"),
     [
         (
             [
@@ -143,13 +143,15 @@ asyncio.run(main(*sys.argv[1:]))
                 " hotel.room.guests.add('a'))",
             ],
             4,
+            True,
         ),
-        (["hotel.run('self.depth(1)')"], 2),
-        (["hotel.push(1100)"], 2),
+        # Later versions of Python limit the recursion of C code differently, and 0.2.0 may start.
+        (["hotel.run('self.depth(1)')"], 2, sys.version_info < (3, 12)),
+        (["hotel.push(1100)"], 2, sys.version_info < (3, 12)),
     ],
     ids=["collection that is gone", "endless recursion", "deep value"],
 )
-def test_data_that_release_0_2_0_cannot_start_on_starts_again(tmp_path, steps, calls):
+def test_data_that_release_0_2_0_cannot_start_on_starts_again(tmp_path, steps, calls, stops):
     address = f"127.0.0.1:{free_port()}"
 
     def run(python, *steps):
@@ -160,7 +162,8 @@ def test_data_that_release_0_2_0_cannot_start_on_starts_again(tmp_path, steps, c
 
     release = build(RELEASE).program("python")
     run(release, "hotel.run('pass')", *steps)
-    assert run(release).returncode != 0
+    if stops:
+        assert run(release).returncode != 0
     for expected in (calls, calls + 1):
         today = run(sys.executable, "hotel.run('pass')")
         assert today.returncode == 0, today.stderr.decode()
