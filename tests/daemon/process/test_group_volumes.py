@@ -13,7 +13,7 @@ import pytest
 from raftd.storage.data_dir import DirectoryLock, check_data_dir
 from raftd.storage.kvstore import StoreReadError
 from raftd.storage.rocksdb import RocksStore
-from tests.harness.ctl import run_ctl
+from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster
 from tests.harness.users import NOBODY, as_nobody
 
@@ -50,19 +50,14 @@ def denied(volume):
     return as_nobody(look, groups=(GROUP,))
 
 
-def ctl(*line, code=0):
-    ran = run_ctl(*map(str, line))
-    assert ran.code == code, ran.err
-
-
 @pytest.fixture(scope="module")
 def stopped():
     """Return the data directory of a stopped node; ``backup`` lies beside it."""
     with Cluster(1) as cluster:
         cluster.start()
         node = cluster[1]
-        ctl("-s", node.socket, "propose", "hello")
-        ctl("-s", node.socket, "snapshot", "save", node.data_dir.with_name("backup"))
+        raftctl("-s", node.socket, "propose", "hello")
+        raftctl("-s", node.socket, "snapshot", "save", node.data_dir.with_name("backup"))
         node.terminate()
         yield node.data_dir
 
@@ -77,26 +72,26 @@ def volume(stopped):
 def read_without_a_lock_file(volume, _):
     (volume / "LOCK").unlink()
     (volume / "db" / "rocksdict-config.json").unlink()
-    ctl("offline", "info", "--data-dir", volume)
+    raftctl("offline", "info", "--data-dir", volume)
 
 
 def read_without_the_database(volume, _):
     shutil.rmtree(volume / "db")
-    ctl("offline", "info", "--data-dir", volume, code=9)
+    raftctl("offline", "info", "--data-dir", volume, expect=9)
 
 
 def find_damage(volume, _):
     for table in volume.glob("db/*.sst"):
         table.write_bytes(b"\xff" * 16 + table.read_bytes()[16:])
-    ctl("offline", "check", "--data-dir", volume, code=9)
+    raftctl("offline", "check", "--data-dir", volume, expect=9)
 
 
 def recover(volume, _):
     report, plan = volume.with_name("report"), volume.with_name("plan")
-    ctl("recover", "collect", "--data-dir", volume, "--out", report)
-    ctl("recover", "plan", report, "--force", "--out", plan)
-    ctl("recover", "apply", plan, "--data-dir", volume, "--yes")
-    ctl("recover", "verify", "--data-dir", volume)
+    raftctl("recover", "collect", "--data-dir", volume, "--out", report)
+    raftctl("recover", "plan", report, "--force", "--out", plan)
+    raftctl("recover", "apply", plan, "--data-dir", volume, "--yes")
+    raftctl("recover", "verify", "--data-dir", volume)
 
 
 def empty(volume):
@@ -111,12 +106,12 @@ def restore(volume, stopped):
 
 def restore_into(volume, stopped):
     backup = stopped.with_name("backup")
-    ctl("snapshot", "restore", backup, "--id", 1, "--peers", PEERS, "--data-dir", volume)
+    raftctl("snapshot", "restore", backup, "--id", 1, "--peers", PEERS, "--data-dir", volume)
 
 
 def salvage(volume, stopped):
     empty(volume)
-    ctl("offline", "salvage", "--data-dir", stopped, "--to", volume)
+    raftctl("offline", "salvage", "--data-dir", stopped, "--to", volume)
 
 
 def restore_after_a_kill(volume, stopped):
@@ -154,7 +149,7 @@ def test_a_running_node_keeps_its_volume(volume, mode):
     mount(volume, mode=mode)
     running = DirectoryLock(volume)
     try:
-        ctl("offline", "info", "--data-dir", volume, code=4)
+        raftctl("offline", "info", "--data-dir", volume, expect=4)
         with Cluster(1) as cluster:
             cluster[1].start("--data-dir", str(volume))
             assert cluster[1].wait() == 75
