@@ -16,7 +16,7 @@ from raftd.consensus.side_files import check_side_files
 from raftd.legacy.directory import is_being_moved, is_earlier, readable
 from raftd.service.access import group_id
 from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
-from raftd.snapshot.files import files_in
+from raftd.snapshot.files import SNAPSHOTS_DIR, check_folder, files_in
 from raftd.state_machine.registry import UnknownStateMachine, create
 from raftd.storage import keys
 from raftd.storage.damage import refuse_damaged
@@ -28,6 +28,7 @@ from raftd.storage.data_dir import (
     exists,
     is_initialized,
 )
+from raftd.storage.file_access import check_access
 from raftd.storage.identity import (
     SIDE_IDENTITY,
     Identity,
@@ -186,6 +187,7 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
             check_name(directory)
             if parent == directory and _owner_check_applies(directory):
                 check_data_dir(directory, correct_mode=False)
+            check_folder(directory / SNAPSHOTS_DIR)
             files_in(directory)  # A start lists the snapshots.
             if is_being_moved(directory):  # Only a start can finish the move and open the data.
                 _require_identity(config, directory)
@@ -232,6 +234,7 @@ def _require_identity(config: DaemonConfig, directory: Path) -> tuple[Identity, 
 def _require_own_data(config: DaemonConfig, directory: Path, running: bool) -> None:
     """Raise the error that a start would if the data is not this node's. Skips the log."""
     RocksStore.require_database(directory)
+    check_access(directory)
     refuse_damaged(directory)
     if exists(directory / f"{SIDE_RECOVERING}.json"):
         raise IdentityError(UNFINISHED_RECOVERY)

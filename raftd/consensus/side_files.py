@@ -4,6 +4,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from raftd.consensus.read_lease import SIDE_PROMISE, parse_promise
+from raftd.storage.data_dir import read_file
 from raftd.storage.growth import SIDE_GROWTH, parse_growth
 
 
@@ -11,4 +12,4 @@ def check_side_files(data_dir: Path) -> None:
     """Raise the CorruptionError that one of them would cause at a start. Blocks."""
     for name, parse in (SIDE_GROWTH, parse_growth), (SIDE_PROMISE, parse_promise):
         with suppress(FileNotFoundError):
-            parse((data_dir / f"{name}.json").read_bytes())
+            parse(read_file(data_dir / f"{name}.json"))

@@ -25,7 +25,7 @@ from raftd.state_machine.kv.records import KEY, KEY_END
 from raftd.storage import keys
 from raftd.storage.bounds import bounds_of, checked_bounds
 from raftd.storage.cluster_settings import ClusterSettings
-from raftd.storage.data_dir import DB_DIR, bytes_in, exists
+from raftd.storage.data_dir import DB_DIR, bytes_in, exists, read_file, require_db_target
 from raftd.storage.identity import SIDE_IDENTITY, Identity, IdentityError
 from raftd.storage.incomplete import SIDE_INCOMPLETE
 from raftd.storage.kvstore import (
@@ -63,6 +63,7 @@ def run(arguments: Arguments) -> Result:
     with locked({**arguments, "read_only": read_only}) as source:
         if target.resolve().is_relative_to(source.resolve()):
             raise DataDirError(f"--to {target} is the damaged directory, or lies in it")
+        require_db_target(source)
         if not exists(source / DB_DIR):
             raise CorruptionError(f"{source / DB_DIR} is gone", NOT_SALVAGEABLE)
         size = bytes_in(source / DB_DIR)
@@ -103,7 +104,7 @@ class _Salvage:
         found = self._meta(keys.IDENTITY, lambda data: Identity.decode(data, "the identity"))
         if found is None and not side.exists():
             raise CorruptionError(f"{source} does not say whose data it is", NOT_SALVAGEABLE)
-        return found or Identity.decode(side.read_bytes(), side.name)
+        return found or Identity.decode(read_file(side), side.name)
 
     def _meta(self, key: bytes, decode: Callable[[bytes], T]) -> T | None:
         """Return a record of the node's metadata; None if it is lost."""

@@ -21,11 +21,12 @@ from raftd.snapshot.format import (
     SnapshotRefused,
     StreamReader,
 )
-from raftd.storage.data_dir import exists, io_errors
-from raftd.storage.kvstore import UNREADABLE
+from raftd.storage.data_dir import broken_link, exists, io_errors
+from raftd.storage.kvstore import UNREADABLE, StoreReadError
 from raftwire._folders import sync_dir
 from raftwire.limits import MIB
 
+SNAPSHOTS_DIR: Final = "snapshots"
 SUFFIX: Final = ".raftsnap"
 PART: Final = ".part"
 _FORMER: Final = ".former"
@@ -267,6 +268,7 @@ class SnapshotStore:
         self.keep = keep
         self._cluster_id = cluster_id
         with io_errors(self.directory):
+            check_folder(self.directory)
             self.directory.mkdir(mode=0o700, exist_ok=True)
             paths = sorted(self.directory.iterdir())
         self._receiver: PartialDownload | None = None
@@ -497,9 +499,20 @@ class SnapshotStore:
                     self.on_undeletable(error)
 
 
+def check_folder(folder: Path) -> None:
+    """Raise StoreReadError if something else is in the place of the folder for snapshots."""
+    if problem := broken_link(folder):
+        raise StoreReadError(
+            f"{problem}; mount its disk, or correct the link; if that disk is lost for good, remove"
+            " the link: the node makes new snapshots"
+        )
+    if exists(folder) and not folder.is_dir():
+        raise StoreReadError(f"{folder} is not a folder; move it out of the data directory")
+
+
 def files_in(data_dir: Path, suffix: str = SUFFIX) -> list[Path]:
     """Return the complete snapshot files in a data directory."""
-    folder = data_dir / "snapshots"
+    folder = data_dir / SNAPSHOTS_DIR
     # Not `glob`, which takes a folder that may not be read for an empty one.
     files = folder.iterdir() if exists(folder) else ()
     return sorted(file for file in files if file.suffix == suffix)

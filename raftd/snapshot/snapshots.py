@@ -19,7 +19,13 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.duties.witnesses import Witnesses
-from raftd.snapshot.files import SnapshotFile, SnapshotStore, index_of, keep_as_former
+from raftd.snapshot.files import (
+    SNAPSHOTS_DIR,
+    SnapshotFile,
+    SnapshotStore,
+    index_of,
+    keep_as_former,
+)
 from raftd.snapshot.log_hold import SILENCE_SECONDS, LogHold
 from raftd.snapshot.make import SnapshotMaker
 from raftd.snapshot.receive import Receiver, SnapshotSession
@@ -47,7 +53,7 @@ class Snapshots:
     ) -> None:
         self._node, self._witnesses = node, witnesses
         self._store, self._applier = replica.store, replica.applier
-        directory = Path(os.path.abspath(node.config.data_dir)) / "snapshots"
+        directory = Path(os.path.abspath(node.config.data_dir)) / SNAPSHOTS_DIR
         cluster_id = self._store.identity.cluster_id
         self.files = files = SnapshotStore(directory, node.config.snapshot_keep, cluster_id)
         for path in files.damaged:

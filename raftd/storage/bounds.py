@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from raft.eraftpb import HardState
+from raftd.storage.data_dir import read_file
 from raftd.storage.identity import IdentityError, MissingMeta, decode_json, encode_json
 from raftd.storage.kvstore import UNUSABLE, CorruptionError, KeyValueStore, Position
 from raftwire.errors import in_lines
@@ -90,7 +91,7 @@ def recorded_bounds(data_dir: Path) -> Bounds:
     `load_bounds` reports such a file.
     """
     try:
-        data = (data_dir / f"{SIDE_BOUNDS}.json").read_bytes()
+        data = read_file(data_dir / f"{SIDE_BOUNDS}.json")
         return Bounds(**decode_json(data, "bounds.json"))
     except (FileNotFoundError, CorruptionError, TypeError):
         return Bounds()

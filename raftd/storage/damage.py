@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from raftd.storage.data_dir import write_file
+from raftd.storage.data_dir import read_file, write_file
 from raftd.storage.kvstore import UNREADABLE, UNUSABLE, CorruptionError
 from raftwire._folders import sync_dir
 from raftwire.errors import in_lines
@@ -75,7 +75,7 @@ def record_failure(data_dir: Path, error: BaseException | None) -> None:
 def recorded_damage(data_dir: Path) -> str:
     """Return when and where damage was found; empty if there is no marker."""
     try:
-        marker = json.loads(_path(data_dir).read_bytes())
+        marker = json.loads(read_file(_path(data_dir)))
         return f"{marker['at']}: {marker['what']}"
     except FileNotFoundError:
         return ""

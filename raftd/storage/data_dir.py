@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from raftd.storage.group_volume import share_with_group
+from raftd.storage.group_volume import is_group_volume, share_with_group
 from raftd.storage.host_faults import explain
 from raftd.storage.kvstore import DataDirError, LockedError, StoreReadError
 from raftwire._folders import sync_dir
@@ -120,11 +120,10 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
         raise DataDirError(
             f"{data_dir} is shared by all users; give --data-dir one of this node's own"
         )
-    own = found.st_uid == os.geteuid()
-    keeps_group = found.st_uid == 0 and found.st_mode & stat.S_IWGRP
-    if own and found.st_mode & (0o1002 if keeps_group else 0o022) and correct_mode:
-        data_dir.chmod(found.st_mode & 0o2770 if keeps_group else 0o700)
-    elif not own and found.st_uid == 0 and found.st_mode & 0o002:
+    if found.st_uid == os.geteuid():
+        if correct_mode:
+            _restrict_mode(data_dir, found)
+    elif found.st_uid == 0 and found.st_mode & stat.S_IWOTH:
         advice = "make it writable for the node's group alone (chgrp, chmod g+rwx,o-w)"
         if not is_initialized(data_dir):  # Otherwise the node would start without its data.
             advice += ", or give --data-dir a new directory in it"
@@ -132,19 +131,33 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
             f"data directory {data_dir} belongs to root, and every user may write to it; {advice}"
         )
     # The root of a mounted volume belongs to root, who can change everything anyway.
-    elif not own and found.st_uid != 0:
+    elif found.st_uid != 0:
         raise DataDirError(
             f"data directory {data_dir} belongs to user {found.st_uid}, but this process runs as"
             f" user {os.geteuid()}; start raftd as user {found.st_uid}, for example with"
             f" systemctl, or: sudo -u '#{found.st_uid}' raftd ..."
         )
     if not os.access(data_dir, os.W_OK | os.X_OK):
-        number = errno.EROFS if os.statvfs(data_dir).f_flag & os.ST_RDONLY else errno.EACCES
-        cause = OSError(number, os.strerror(number))
+        cause = access_error(data_dir)
         raise DataDirError(
             f"data directory {data_dir} (mode {stat.S_IMODE(found.st_mode):04o}) is not writable"
             f" for user {os.geteuid()}: {explain(cause).text}; {explain(cause).advice}"
         ) from cause
+
+
+def _restrict_mode(data_dir: Path, found: os.stat_result) -> None:
+    """Close a directory to users who could otherwise replace its files."""
+    if not is_group_volume(found):
+        if found.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+            data_dir.chmod(0o700)
+    elif found.st_mode & (stat.S_ISVTX | stat.S_IWOTH):
+        data_dir.chmod(found.st_mode & (stat.S_ISGID | stat.S_IRWXU | stat.S_IRWXG))
+
+
+def access_error(path: Path) -> OSError:
+    """Return the error for a path that `os.access` has refused."""
+    number = errno.EROFS if os.statvfs(path).f_flag & os.ST_RDONLY else errno.EACCES
+    return OSError(number, os.strerror(number), str(path))
 
 
 def close_to_group(data_dir: Path) -> None:
@@ -164,6 +177,22 @@ def exists(path: Path) -> bool:
     except (FileNotFoundError, NotADirectoryError):
         return False
     return True
+
+
+def broken_link(path: Path) -> str:
+    """Describe a symbolic link whose target is missing; empty for any other path."""
+    if exists(path) or not path.is_symlink():
+        return ""
+    return f"{path} is a link to {path.readlink()}, which does not exist"
+
+
+def require_db_target(data_dir: Path) -> None:
+    """Raise DataDirError if the database is behind a broken link, and so not known to be lost."""
+    if problem := broken_link(data_dir / DB_DIR):
+        raise DataDirError(
+            f"{problem}; mount its disk, or correct the link; if that disk is lost for good, remove"
+            " the link and try again for advice"
+        )
 
 
 def is_initialized(data_dir: Path) -> bool:
@@ -221,6 +250,15 @@ def bytes_in(directory: Path) -> int:
             with contextlib.suppress(OSError):  # RocksDB deletes files in the background.
                 total += os.stat(os.path.join(folder, name)).st_size
     return total
+
+
+def read_file(path: Path) -> bytes:
+    """Return the contents of a file. Unlike with `Path.read_bytes`, every OSError names it."""
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        error.filename = str(path)
+        raise
 
 
 def write_file(directory: Path, name: str, data: bytes) -> None:

@@ -10,6 +10,11 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 
+def is_group_volume(found: os.stat_result) -> bool:
+    """Return whether a folder belongs to root, and a node may use it through its group."""
+    return found.st_uid == 0 and bool(found.st_mode & stat.S_IWGRP)
+
+
 def share_with_group(data_dir: Path, *names: str) -> None:
     """Give the group that may write to root's ``data_dir`` these files, or folders of files.
 
@@ -20,7 +25,7 @@ def share_with_group(data_dir: Path, *names: str) -> None:
         return
     with suppress(OSError):
         found = data_dir.stat()
-        if found.st_uid == 0 and found.st_mode & stat.S_IWGRP:
+        if is_group_volume(found):
             for name in names:
                 _share(str(data_dir / name), None, found.st_gid)
 

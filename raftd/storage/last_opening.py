@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftd.storage import manifest, wal
-from raftd.storage.data_dir import DB_DIR, exists, write_file
+from raftd.storage.data_dir import DB_DIR, exists, read_file, write_file
 from raftd.storage.identity import decode_json, encode_json
 from raftd.storage.kvstore import CorruptionError
 from raftd.storage.sync_mark import database_id
@@ -70,7 +70,7 @@ def last_opening(data_dir: Path, opens: int) -> Opening | None:
         opens: The count in the bounds. An earlier release raises it, and leaves the record.
     """
     try:
-        values = decode_json((data_dir / f"{SIDE_OPENED}.json").read_bytes(), SIDE_OPENED)
+        values = decode_json(read_file(data_dir / f"{SIDE_OPENED}.json"), SIDE_OPENED)
         is_current = (values["database"], values["opens"]) == (database_id(data_dir), opens)
         return Opening(*(values[name] for name in Opening._fields)) if is_current else None
     except (FileNotFoundError, KeyError, CorruptionError):

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftd.storage import fragments
-from raftd.storage.data_dir import exists
+from raftd.storage.data_dir import exists, read_file
 from raftd.storage.fragments import FRAGMENT, Unreadable
 from raftd.storage.kvstore import ColumnFamily
 
@@ -43,7 +43,7 @@ class Records(NamedTuple):
 def current_number(db_path: Path) -> int:
     """Return the number of the manifest that is in use; 0 if CURRENT is gone or damaged."""
     file = db_path / "CURRENT"
-    found = re.fullmatch(rb"MANIFEST-([0-9]+)\n", file.read_bytes() if exists(file) else b"")
+    found = re.fullmatch(rb"MANIFEST-([0-9]+)\n", read_file(file) if exists(file) else b"")
     return int(found[1]) if found else 0
 
 

@@ -42,6 +42,8 @@ from raftd.storage.data_dir import (
     exists,
     io_errors,
     is_initialized,
+    read_file,
+    require_db_target,
     write_file,
 )
 from raftd.storage.group_volume import share_with_group
@@ -279,6 +281,7 @@ class RocksStore:
             for folder in (path, path / DB_DIR):
                 os.scandir(folder).close()
             return
+        require_db_target(path)
         if is_initialized(path):
             raise CorruptionError(
                 f"the database in {path / DB_DIR} is gone or has lost its file CURRENT, though this"
@@ -409,7 +412,7 @@ class RocksStore:
     def side_read(self, name: str) -> bytes | None:
         """Return ``<data_dir>/<name>.json``, or None."""
         try:
-            return (self.data_dir / f"{name}.json").read_bytes()
+            return read_file(self.data_dir / f"{name}.json")
         except FileNotFoundError:
             return TERM_UNKNOWN if name == SIDE_INCOMPLETE and self._shows_incomplete else None
         except OSError as error:

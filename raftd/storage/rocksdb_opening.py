@@ -3,7 +3,6 @@
 import contextlib
 import os
 import shutil
-import stat
 import tempfile
 from collections.abc import Mapping
 from dataclasses import replace
@@ -14,7 +13,8 @@ import rocksdict
 
 from raftd.storage import manifest
 from raftd.storage.damage import is_io_error
-from raftd.storage.data_dir import DB_DIR, cannot_open, exists
+from raftd.storage.data_dir import DB_DIR, cannot_open, exists, read_file
+from raftd.storage.group_volume import is_group_volume
 from raftd.storage.host_faults import HostFault, host_fault
 from raftd.storage.kvstore import CorruptionError, LockedError, StoreReadError
 from raftd.storage.last_opening import Opening
@@ -23,7 +23,7 @@ from raftd.storage.rocksdb_options import MemoryBudget, options_for
 from raftd.storage.rocksdb_space import sizes_for
 from raftwire.limits import MIB
 
-_ROCKSDICT_FILE: Final = "rocksdict-config.json"
+ROCKSDICT_FILE: Final = "rocksdict-config.json"
 _LINKS_PREFIX: Final = "raftd-links-"
 _NOT_WRITABLE: Final = (HostFault.DISK_FULL, HostFault.READ_ONLY, HostFault.FILE_PERMISSION)
 
@@ -97,11 +97,10 @@ def open_database(
 
 def _could_lock_out_node(db_path: Path) -> bool:
     """Return whether rocksdict would create its file, and the node may run as another user."""
-    if exists(db_path / _ROCKSDICT_FILE) or not exists(db_path):
+    if exists(db_path / ROCKSDICT_FILE) or not exists(db_path):
         return False
-    found, user = db_path.stat(), os.geteuid()
-    # A node may use root's database through its group.
-    return found.st_uid != user or (user == 0 and bool(found.st_mode & stat.S_IWGRP))
+    found = db_path.stat()
+    return found.st_uid != os.geteuid() or is_group_volume(found)
 
 
 def _is_fault_of_links(error: Exception) -> bool:
@@ -129,7 +128,7 @@ def _link_files(db_path: Path, cuts: Mapping[Path, int], cleanup: contextlib.Exi
         if file in cuts:
             with open(file, "rb") as stream:
                 (links / file.name).write_bytes(stream.read(cuts[file]))
-        elif file.name != _ROCKSDICT_FILE:
+        elif file.name != ROCKSDICT_FILE:
             (links / file.name).symlink_to(file.absolute())
     return links
 
@@ -143,7 +142,7 @@ def read_manifest(data_dir: Path, opening: Opening | None = None) -> Manifest:
     db_path, torn_at = data_dir / DB_DIR, None
     number = manifest.current_number(db_path)
     file = manifest.file_of(db_path, number)
-    data = file.read_bytes() if exists(file) else b""
+    data = read_file(file) if exists(file) else b""
     try:
         found = _ask_rocksdb(data_dir, {})
     except CorruptionError:

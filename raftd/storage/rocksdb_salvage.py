@@ -4,6 +4,7 @@ import errno
 import os
 import re
 import shutil
+import stat
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -13,7 +14,7 @@ from typing import Final
 import rocksdict
 
 from raftd.storage.bounds import SIDE_BOUNDS
-from raftd.storage.data_dir import DB_DIR, cannot_open
+from raftd.storage.data_dir import DB_DIR, cannot_open, read_file
 from raftd.storage.fragments import Bit
 from raftd.storage.host_faults import HostFault, explain, host_fault
 from raftd.storage.kvstore import NOT_SALVAGEABLE, ColumnFamily, CorruptionError
@@ -23,6 +24,7 @@ from raftd.storage.rocksdb_options import options_for
 from raftd.storage.wal_verdict import EVIDENCE, Expected, Verdict, judge
 from raftwire.limits import MIB
 
+_UNREADABLE: Final = (errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
 _PAGE: Final = 4096
 _FLIPS_MAX: Final = 16
 _TABLE: Final = re.compile(r"[0-9]+\.sst")
@@ -61,8 +63,9 @@ class DamagedStore:
         self._work = work
         self._copy = work / "copy"
         self._damaged_tables: set[str] = set()
-        _copy_files(data_dir / DB_DIR, self._copy / DB_DIR, progress)
-        self.wal_is_cut = not _copy_evidence(data_dir, self._copy)
+        has_all_files = _copy_files(data_dir / DB_DIR, self._copy / DB_DIR, progress)
+        has_evidence = _copy_evidence(data_dir, self._copy)
+        self.wal_is_cut = not (has_all_files and has_evidence)
         self.expected = Expected.read(self._copy)
         try:
             self._repair_wal()
@@ -267,7 +270,7 @@ def _copy_evidence(data_dir: Path, target: Path) -> bool:
     is_whole = True
     for name in EVIDENCE:
         try:
-            data = (data_dir / name).read_bytes()
+            data = read_file(data_dir / name)
         except FileNotFoundError:
             continue
         except OSError as error:
@@ -279,23 +282,40 @@ def _copy_evidence(data_dir: Path, target: Path) -> bool:
     return is_whole
 
 
-def _copy_files(source: Path, target: Path, progress: Callable[[int], None]) -> None:
-    """Copy the files of a folder; pages that the disk cannot read become zeros."""
+def _copy_files(source: Path, target: Path, progress: Callable[[int], None]) -> bool:
+    """Copy the files of a folder; return False if the disk cannot open one, which is left out.
+
+    Pages that the disk cannot read become zeros.
+    """
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
-    done = 0
-    for file in filter(Path.is_file, source.iterdir()):
-        size = file.stat().st_size
-        with open(file, "rb", buffering=0) as stream, open(target / file.name, "wb") as copy:
-            for offset in range(0, size, MIB):
-                done += copy.write(_read(stream.fileno(), offset, min(MIB, size - offset)))
+    done, is_whole = 0, True
+    for file in source.iterdir():
+        try:
+            # Not `Path.is_file`, which hides errors from Python 3.14 on.
+            found = file.stat()
+            if not stat.S_ISREG(found.st_mode):
+                continue
+            stream = file.open("rb", buffering=0)
+        except FileNotFoundError:
+            continue  # A broken link counts as a missing file.
+        except OSError as error:
+            if error.errno not in _UNREADABLE:
+                raise
+            is_whole = False
+            continue
+        with stream, open(target / file.name, "wb") as copy:
+            for offset in range(0, found.st_size, MIB):
+                size = min(MIB, found.st_size - offset)
+                done += copy.write(_read(stream.fileno(), offset, size))
                 progress(done)
+    return is_whole
 
 
 def _read(fd: int, offset: int, size: int) -> bytes:
     try:
         data = os.pread(fd, size, offset)
     except OSError as error:
-        if error.errno not in (errno.EIO, errno.EBADMSG, errno.EUCLEAN):
+        if error.errno not in _UNREADABLE:
             raise
         data = b""
     if len(data) == size or size <= _PAGE:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from raftd.storage import keys
-from raftd.storage.data_dir import DB_DIR
+from raftd.storage.data_dir import DB_DIR, read_file
 from raftd.storage.kvstore import CorruptionError
 
 SYNC_MARK_FILE: Final = "synced"
@@ -27,7 +27,7 @@ _pwrite.restype = ctypes.c_ssize_t
 def read_sync_mark(data_dir: Path) -> int:
     """Return the mark; 0 if it is missing, unreadable, or belongs to another database."""
     try:
-        sealed = (data_dir / SYNC_MARK_FILE).read_bytes()
+        sealed = read_file(data_dir / SYNC_MARK_FILE)
         return int.from_bytes(keys.unseal(sealed, "the sync mark", database_id(data_dir)))
     except (FileNotFoundError, CorruptionError):
         return 0
@@ -65,6 +65,6 @@ def database_id(data_dir: Path) -> int:
     Earlier releases recreate it without removing the mark.
     """
     try:
-        return zlib.crc32((data_dir / DB_DIR / "IDENTITY").read_bytes())
+        return zlib.crc32(read_file(data_dir / DB_DIR / "IDENTITY"))
     except FileNotFoundError:
         return 0

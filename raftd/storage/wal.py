@@ -14,6 +14,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from raftd.storage import fragments
+from raftd.storage.data_dir import read_file
 from raftd.storage.fragments import FRAGMENT, Bit, Unreadable
 from raftd.storage.manifest import Manifest
 
@@ -97,7 +98,7 @@ def inspect(
     files = live_files(db_path, manifest)
     sequence: int | None = None
     for position, file in enumerate(files):
-        data = file.read_bytes()
+        data = read_file(file)
         offset = 0
         try:
             while offset < len(data):

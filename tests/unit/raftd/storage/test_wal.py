@@ -478,6 +478,41 @@ def test_salvage_ignores_no_intact_side_file(store, tmp_path, monkeypatch, name,
         DamagedStore(copy, tmp_path / "work", lambda done: None)
 
 
+def fail_to_find(monkeypatch, failing, number):
+    """Let the system fail to read a file's inode."""
+    finding = os.stat
+
+    def find_or_fail(file, *args, **keywords):
+        if str(file) == str(failing):
+            raise OSError(number, os.strerror(number))
+        return finding(file, *args, **keywords)
+
+    monkeypatch.setattr(os, "stat", find_or_fail)
+
+
+@pytest.mark.parametrize("fail", [fail_to_find, fail_to_open])
+def test_salvage_goes_on_without_any_file_that_the_disk_cannot_open(
+    store, tmp_path, monkeypatch, fail
+):
+    copy = crash(store)
+    for file in sorted((copy / "db").iterdir()):
+        with monkeypatch.context() as patched:
+            fail(patched, file, errno.EIO)
+            work = tmp_path / "work" / file.name
+            with closing(DamagedStore(copy, work, lambda done: None)) as damaged:
+                found = len(list(damaged.scan(STATE, b"0", b"1")))
+                assert damaged.wal_is_cut
+        assert found == (0 if file == newest_wal(copy) else SYNCED), file.name
+
+
+@pytest.mark.parametrize("fail", [fail_to_find, fail_to_open])
+def test_salvage_leaves_out_no_file_that_is_only_denied(store, tmp_path, monkeypatch, fail):
+    copy = crash(store)
+    fail(monkeypatch, newest_wal(copy), errno.EACCES)
+    with pytest.raises(PermissionError):
+        DamagedStore(copy, tmp_path / "work", lambda done: None)
+
+
 @pytest.mark.parametrize("later", ["no file", "an empty file", "a write"])
 def test_a_cut_write_costs_a_vote_only_if_another_follows(store, tmp_path, later):
     put(store, SYNCED, 10_000)
