@@ -179,7 +179,10 @@ def salvage(
         f"MAY BE WRONG: node {done['id']} was outvoted: after entry {done['outvoted_at']} its data"
         " differed from that of the majority; prefer the data of another member, or a backup"
     )
-    disputed = f"MAY BE WRONG: {_dispute(done)}; compare the data before you let clients in"
+    disputed = (
+        f"MAY BE WRONG: {_dispute(done)}; compare the data before you let clients in; to compare it"
+        ' with running members, start it as raftctl-repair(1) says under "Disputes", not as below'
+    )
     human = [
         f"salvaged node {done['id']} to {done['data_dir']}: {done['records']} records, the log up"
         f" to index {done['last_index']}, cluster {done['cluster_id']}",

@@ -26,6 +26,7 @@ def test_info_and_salvage_warn_of_differing_data(is_decided):
             ran = run_ctl("offline", "salvage", *where, "--to", str(cluster.folder / f"s{node_id}"))
             assert ran.code == 0
             assert ("MAY BE WRONG" in ran.out) == (expected in ran.out) == (node_id == 3)
+            assert ('under "Disputes"' in ran.out) == bool(opponents)
 
 
 @pytest.mark.long
