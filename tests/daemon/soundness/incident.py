@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import shutil
 from uuid import uuid4
 
 from raftctl.ports import free_port
@@ -164,6 +165,17 @@ def logged(node, event):
 
 def saved(node):
     return sorted((node.data_dir / "saved").glob("*"))
+
+
+def restore_all(cluster, backup):
+    peers = ",".join(f"{node.id}={node.address}" for node in cluster.nodes.values())
+    for node in cluster.nodes.values():
+        node.kill()
+    for node in cluster.nodes.values():
+        shutil.rmtree(node.data_dir)
+        where = ("--id", node.id, "--data-dir", node.data_dir, "--peers", peers)
+        raftctl("snapshot", "restore", backup, *where)
+    cluster.start()
 
 
 def value_in(backup, key="balance"):

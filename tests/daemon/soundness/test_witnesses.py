@@ -1,6 +1,5 @@
 """Only a majority of independent witnesses outvotes a member, and never a sound one."""
 
-import shutil
 import signal
 
 import pytest
@@ -10,6 +9,7 @@ from tests.daemon.soundness.incident import (
     is_withheld,
     logged,
     reasons,
+    restore_all,
     saved,
     serves,
     value_in,
@@ -31,17 +31,6 @@ def check_nobody_was_suspected(cluster):
     cluster.check_sound()
     for node in cluster.nodes.values():
         assert not logged(node, "outvoted") + logged(node, "data differs"), node.id
-
-
-def restore_all(cluster, backup):
-    peers = ",".join(f"{node.id}={node.address}" for node in cluster.nodes.values())
-    for node in cluster.nodes.values():
-        node.kill()
-    for node in cluster.nodes.values():
-        shutil.rmtree(node.data_dir)
-        where = ("--id", node.id, "--data-dir", node.data_dir, "--peers", peers)
-        raftctl("snapshot", "restore", backup, *where)
-    cluster.start()
 
 
 def test_a_dispute_contains_nobody_until_a_third_voter_decides_it(short_dir):
