@@ -27,8 +27,9 @@ from raftd.storage.data_dir import (
     check_name,
     exists,
     is_initialized,
+    require_db_target,
 )
-from raftd.storage.file_access import check_access
+from raftd.storage.file_access import check_access, check_access_for_new
 from raftd.storage.identity import (
     SIDE_IDENTITY,
     Identity,
@@ -207,6 +208,8 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
 
 
 def _check_new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
+    require_db_target(directory)
+    check_access_for_new(directory)
     if config.bootstrap == "never":
         yield (
             f"--data-dir {directory} holds no data, and --bootstrap never makes none: is it the "

@@ -95,7 +95,12 @@ class _Salvage:
     def __init__(self, source: Path, damaged: DamagedStore) -> None:
         self._source = source
         self._damaged = damaged
-        self._lost = list(damaged.lost)
+        self._lost = [
+            f"the file {DB_DIR}/{name}, which the disk cannot open; if it can be rescued, salvage"
+            " again"
+            for name in damaged.left_out
+        ]
+        self._lost += damaged.lost
         self._records = 0
         self.identity = self._read_identity(source)
 

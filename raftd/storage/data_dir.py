@@ -117,6 +117,12 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
     if not stat.S_ISDIR(found.st_mode):
         raise DataDirError(f"{data_dir} is not a directory; give --data-dir one of this node's own")
     if found.st_mode & stat.S_ISVTX and any(data_dir.iterdir()):
+        if exists(data_dir / "identity.json"):  # In another directory it would have no data.
+            raise DataDirError(
+                f"data directory {data_dir} has the sticky bit, like one that all users share; if"
+                " only this node uses it, run chmod o-w,-t on it; otherwise move the node's files"
+                " to a directory of its own"
+            )
         raise DataDirError(
             f"{data_dir} is shared by all users; give --data-dir one of this node's own"
         )
@@ -124,7 +130,7 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
         if correct_mode:
             _restrict_mode(data_dir, found)
     elif found.st_uid == 0 and found.st_mode & stat.S_IWOTH:
-        advice = "make it writable for the node's group alone (chgrp, chmod g+rwx,o-w)"
+        advice = "make it writable for the node's group alone (chgrp, chmod g+rwx,o-w,-t)"
         if not is_initialized(data_dir):  # Otherwise the node would start without its data.
             advice += ", or give --data-dir a new directory in it"
         raise DataDirError(
@@ -181,14 +187,21 @@ def exists(path: Path) -> bool:
 
 def broken_link(path: Path) -> str:
     """Describe a symbolic link whose target is missing; empty for any other path."""
-    if exists(path) or not path.is_symlink():
+    if not os.path.islink(path) or exists(path):
         return ""
     return f"{path} is a link to {path.readlink()}, which does not exist"
 
 
 def require_db_target(data_dir: Path) -> None:
-    """Raise DataDirError if the database is behind a broken link, and so not known to be lost."""
-    if problem := broken_link(data_dir / DB_DIR):
+    """Raise DataDirError if the database may be on a disk that is not mounted, behind a link.
+
+    It is then not known to be lost, and no new one may take its place.
+    """
+    db_path = data_dir / DB_DIR
+    problem = "".join(map(broken_link, (db_path, *db_path.parents)))  # At most one is visible.
+    if os.path.islink(db_path) and os.path.isdir(db_path) and not os.listdir(db_path):
+        problem = f"{db_path} is a link to {db_path.readlink()}, which is empty"
+    if problem:
         raise DataDirError(
             f"{problem}; mount its disk, or correct the link; if that disk is lost for good, remove"
             " the link and try again for advice"

@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 from typing import Final
 
+from raftd.storage.bounds import SIDE_BOUNDS
 from raftd.storage.data_dir import DB_DIR, LOCK_FILE, access_error
 from raftd.storage.incomplete import SIDE_INCOMPLETE
 from raftd.storage.refused import SIDE_REFUSED
@@ -14,23 +15,25 @@ from raftd.storage.rocksdb_opening import ROCKSDICT_FILE
 from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftd.storage.wal_verdict import EVIDENCE
 
-_WRITTEN: Final = (
-    LOCK_FILE,
-    SYNC_MARK_FILE,
-    DB_DIR,
-    f"{DB_DIR}/LOCK",
-    f"{DB_DIR}/{ROCKSDICT_FILE}",
-)
-"""What a start changes in place. It replaces other files, which needs no right to write them."""
+_WRITTEN: Final = (LOCK_FILE, SYNC_MARK_FILE, f".{SIDE_BOUNDS}.tmp", DB_DIR)
+_WRITTEN_IN_DB: Final = ("LOCK", ROCKSDICT_FILE)
+"""Every start changes these in place. A WAL file or a manifest is changed only if it is torn."""
 
 _READ: Final = (*EVIDENCE, f"{SIDE_INCOMPLETE}.json", f"{SIDE_REFUSED}.json")
 _READ_IN_DB: Final = ("CURRENT", "IDENTITY", "MANIFEST-*", "[0-9]*.log", "[0-9]*.sst")
 
 
-def check_access(data_dir: Path) -> None:
-    """Raise OSError if a start could not read or write a file that it needs."""
+def check_access_for_new(data_dir: Path) -> None:
+    """Raise OSError if a new store could not replace the remains of an unfinished one."""
     for name in _WRITTEN:
         _require(data_dir / name, os.R_OK | os.W_OK)
+
+
+def check_access(data_dir: Path) -> None:
+    """Raise OSError if a start could not read or write a file that it needs."""
+    check_access_for_new(data_dir)
+    for name in _WRITTEN_IN_DB:
+        _require(data_dir / DB_DIR / name, os.R_OK | os.W_OK)
     for name in _READ:
         _require(data_dir / name, os.R_OK)
     for pattern in _READ_IN_DB:

@@ -209,6 +209,7 @@ class RocksStore:
         path = Path(data_dir)
         check_name(path)
         try:
+            require_db_target(path)
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             fault = host_fault(error)

@@ -19,12 +19,13 @@ from raftd.storage.fragments import Bit
 from raftd.storage.host_faults import HostFault, explain, host_fault
 from raftd.storage.kvstore import NOT_SALVAGEABLE, ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore
-from raftd.storage.rocksdb_opening import read_manifest
+from raftd.storage.rocksdb_opening import ROCKSDICT_FILE, read_manifest
 from raftd.storage.rocksdb_options import options_for
 from raftd.storage.wal_verdict import EVIDENCE, Expected, Verdict, judge
 from raftwire.limits import MIB
 
 _UNREADABLE: Final = (errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
+_WITHOUT_DATA: Final = ("LOG", "LOCK", ROCKSDICT_FILE)
 _PAGE: Final = 4096
 _FLIPS_MAX: Final = 16
 _TABLE: Final = re.compile(r"[0-9]+\.sst")
@@ -51,6 +52,7 @@ class DamagedStore:
     Attributes:
         repaired: Descriptions of damage that was repaired without loss.
         lost: Descriptions of losses that are not confined to a key range.
+        left_out: The names of the database's files that the disk cannot open.
         holes: The ranges that `scan` has skipped.
         expected: What the WAL should have held.
         wal_is_cut: Acknowledged writes may be missing at the end of the WAL.
@@ -63,9 +65,9 @@ class DamagedStore:
         self._work = work
         self._copy = work / "copy"
         self._damaged_tables: set[str] = set()
-        has_all_files = _copy_files(data_dir / DB_DIR, self._copy / DB_DIR, progress)
+        self.left_out = _copy_files(data_dir / DB_DIR, self._copy / DB_DIR, progress)
         has_evidence = _copy_evidence(data_dir, self._copy)
-        self.wal_is_cut = not (has_all_files and has_evidence)
+        self.wal_is_cut = bool(self.left_out) or not has_evidence
         self.expected = Expected.read(self._copy)
         try:
             self._repair_wal()
@@ -282,14 +284,14 @@ def _copy_evidence(data_dir: Path, target: Path) -> bool:
     return is_whole
 
 
-def _copy_files(source: Path, target: Path, progress: Callable[[int], None]) -> bool:
-    """Copy the files of a folder; return False if the disk cannot open one, which is left out.
+def _copy_files(source: Path, target: Path, progress: Callable[[int], None]) -> list[str]:
+    """Copy a database's files; return the names of those that the disk cannot open.
 
     Pages that the disk cannot read become zeros.
     """
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
-    done, is_whole = 0, True
-    for file in source.iterdir():
+    done, left_out = 0, []
+    for file in sorted(source.iterdir()):
         try:
             # Not `Path.is_file`, which hides errors from Python 3.14 on.
             found = file.stat()
@@ -301,14 +303,15 @@ def _copy_files(source: Path, target: Path, progress: Callable[[int], None]) -> 
         except OSError as error:
             if error.errno not in _UNREADABLE:
                 raise
-            is_whole = False
+            if not file.name.startswith(_WITHOUT_DATA):
+                left_out.append(file.name)
             continue
         with stream, open(target / file.name, "wb") as copy:
             for offset in range(0, found.st_size, MIB):
                 size = min(MIB, found.st_size - offset)
                 done += copy.write(_read(stream.fileno(), offset, size))
                 progress(done)
-    return is_whole
+    return left_out
 
 
 def _read(fd: int, offset: int, size: int) -> bytes:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import stat
+import subprocess
 import tempfile
 from pathlib import Path
 
 import pytest
 
 from raftd.storage.data_dir import DirectoryLock, check_data_dir
-from raftd.storage.kvstore import StoreReadError
+from raftd.storage.kvstore import DataDirError, StoreReadError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster
@@ -199,6 +201,23 @@ def test_the_remains_of_a_killed_restore_are_no_failure_of_the_disk(volume):
         return str(raised.value)
 
     assert "permission is denied" in as_nobody(create, groups=(GROUP,))
+
+
+def test_the_advice_for_an_open_volume_lasts_beyond_the_first_start(volume):
+    def refusal():
+        try:
+            check_data_dir(volume)
+        except DataDirError as error:
+            return str(error)
+        return ""
+
+    data = volume.rename(volume.with_name("data"))
+    volume.mkdir()
+    mount(volume, mode=0o1777)
+    mode = re.search(r"chmod ([^)]+)\)", as_nobody(refusal, gid=volume.stat().st_gid))[1]
+    subprocess.run(["chmod", mode, volume], check=True)
+    shutil.copy(data / "identity.json", volume)
+    assert as_nobody(refusal, gid=volume.stat().st_gid) == ""
 
 
 def test_a_private_directory_stays_private(volume, stopped):

@@ -1,24 +1,24 @@
 """Files of a data directory that are intact, but cannot be reached or read."""
 
 import errno
+import json
 import os
 import shutil
-import tempfile
+import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from raftctl.ports import free_port
-from raftd.check_config import check_start
-from raftd.config.daemon_config import load
 from raftd.daemon import exit_status
+from raftd.offline import salvage
 from raftd.storage.kvstore import StoreError
 from raftd.storage.log_store import LogStore
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl, run_ctl
-from tests.harness.processes import running_cluster
-from tests.harness.users import NOBODY, as_nobody
+from tests.harness.processes import environment, running_cluster
+from tests.repo.tree import ROOT
 
 PRECONDITION, DISK, PERMISSION = 4, 74, 77
 
@@ -55,18 +55,71 @@ def failed_start(node):
     return node.wait(), node.log_path.read_text().splitlines()[-1]
 
 
-@pytest.mark.parametrize(("name", "status"), [("db", PRECONDITION), ("snapshots", DISK)])
-def test_a_link_to_a_disk_that_is_not_mounted(cluster, tmp_path, name, status):
+@pytest.mark.parametrize(
+    ("name", "state", "status"),
+    [
+        (".", "does not exist", PRECONDITION),
+        ("db", "does not exist", PRECONDITION),
+        ("db", "is empty", PRECONDITION),
+        ("snapshots", "does not exist", DISK),
+    ],
+)
+def test_a_link_to_a_disk_that_is_not_mounted(cluster, tmp_path, name, state, status):
     node, disk = cluster[1], tmp_path / "disk"
     link = node.data_dir / name
     away = shutil.move(link, tmp_path / "away")
     link.symlink_to(disk)
-    problem = f"{link} is a link to {disk}, which does not exist"
-    assert problem in node.check_config().stderr
-    ended, message = failed_start(node)
-    assert (ended, problem in message) == (status, True)
-    Path(away).rename(disk)
+    if state == "is empty":
+        disk.mkdir()
+    try:
+        problem = f"{link} is a link to {disk}, which {state}"
+        assert problem in node.check_config().stderr
+        ended, message = failed_start(node)
+        assert (ended, problem in message) == (status, True)
+        Path(away).rename(disk)
+        require_value(cluster)
+    finally:
+        link.unlink()
+        link.mkdir()
+
+
+def test_no_store_is_begun_over_a_broken_link(cluster, tmp_path):
+    """Its mark would let a later start delete the database."""
+    node = cluster[1]
+    db_path, identity = node.data_dir / "db", node.data_dir / "identity.json"
+    moved = {path: shutil.move(path, tmp_path) for path in (db_path, identity)}
+    db_path.symlink_to(tmp_path / "disk")
+    assert "mount its disk" in node.check_config().stderr
+    assert failed_start(node)[0] == PRECONDITION
+    db_path.unlink()
+    for path, away in moved.items():
+        shutil.move(away, path)
     require_value(cluster)
+
+
+def test_a_sticky_directory_with_data_is_not_given_up(cluster):
+    node = cluster[1]
+    node.data_dir.chmod(0o1777)
+    status, message = failed_start(node)
+    assert (status, "chmod o-w,-t" in message) == (PRECONDITION, True)
+    subprocess.run(["chmod", "o-w,-t", node.data_dir], check=True)
+    require_value(cluster)
+
+
+def test_salvage_names_the_file_that_it_leaves_out(cluster, tmp_path, monkeypatch):
+    data, opening = cluster[1].data_dir, Path.open
+    wal = max(data.glob("db/*.log"))
+
+    def open_or_fail(file, *args, **keywords):
+        if file in (wal, data / "db" / "LOG"):
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return opening(file, *args, **keywords)
+
+    monkeypatch.setattr(Path, "open", open_or_fail)
+    done = salvage.run({"data_dir": str(data), "to": str(tmp_path / "new")})
+    (named,) = [text for text in done["lost"] if "cannot open" in text]
+    assert f"db/{wal.name}" in named
+    assert not done["complete"]
 
 
 @pytest.mark.parametrize("verb", ["info", "check", "salvage"])
@@ -101,36 +154,18 @@ def open_store(data):
         LogStore.open(kv)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can run code as another user")
-def test_the_check_refuses_the_same_permissions_as_a_start(cluster):
+@pytest.mark.parametrize("is_finished", [True, False])
+def test_the_check_refuses_the_same_permissions_as_a_start(cluster, is_finished):
     source = cluster[1].data_dir
-
-    def verdicts():
-        problems = check_start(config)
-        try:
-            open_store(data)
-        except StoreError as error:
-            return problems, exit_status(error)
-        return problems, 0
-
-    with tempfile.TemporaryDirectory() as folder:  # Other users cannot enter pytest's.
-        data = Path(folder) / "data"
-        place = {"data_dir": str(data), "admin_socket": f"{folder}/admin.sock"}
-        config = load({"node_id": "1", "peers": f"1=127.0.0.1:{free_port()}", **place}, {})
-        check_start(config)  # User nobody may be unable to import what it needs.
-        statuses = set()
-        for name in (path.relative_to(source) for path in source.rglob("*")):
-            for mode in (0o500,) if (source / name).is_dir() else (0, 0o400):
-                shutil.copytree(source, data)
-                (data / name).chmod(mode)
-                for path in (folder, *Path(folder).rglob("*")):
-                    os.chown(path, NOBODY, -1)
-                problems, status = as_nobody(verdicts)
-                assert bool(problems) == bool(status), (name, oct(mode), problems)
-                assert all(str(data / name) in problem for problem in problems)
-                statuses.add(status)
-                shutil.rmtree(data)
-    assert statuses == {0, PERMISSION}
+    (source / ".bounds.tmp").touch()
+    if not is_finished:
+        (source / "initializing.json").touch()
+    command = [sys.executable, "-m", "tests.daemon.storage.denying", source]
+    outcomes = json.loads(subprocess.check_output(command, cwd=ROOT, env=environment()))
+    for file, mode, problems, status in outcomes:
+        assert bool(problems) == bool(status), (file, mode, problems)
+        assert all(file in problem for problem in problems)
+    assert {status for *_, status in outcomes} == {0, PERMISSION}
 
 
 @pytest.mark.parametrize(
