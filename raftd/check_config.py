@@ -27,7 +27,7 @@ from raftd.storage.data_dir import (
     check_name,
     exists,
     is_initialized,
-    require_db_target,
+    require_link_targets,
 )
 from raftd.storage.file_access import check_access, check_access_for_new
 from raftd.storage.identity import (
@@ -208,7 +208,7 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
 
 
 def _check_new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
-    require_db_target(directory)
+    require_link_targets(directory)
     check_access_for_new(directory)
     if config.bootstrap == "never":
         yield (

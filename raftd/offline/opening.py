@@ -17,6 +17,7 @@ from raftd.storage.data_dir import (
     check_name,
     exists,
     is_open,
+    require_link_targets,
 )
 from raftd.storage.identity import SIDE_IDENTITY, IdentityError, NotInitialized
 from raftd.storage.kvstore import DataChanged, DataDirError, StoreError
@@ -39,6 +40,7 @@ def locked(arguments: Arguments) -> Iterator[Path]:
     """Lock the data directory, unless ``read_only`` is set to read a running node's data."""
     path = Path(arguments["data_dir"])
     if not exists(path) or not path.is_dir():
+        require_link_targets(path)
         raise DataDirError(f"there is no directory {path}: is it the right one? is its disk there?")
     check_name(path)
     prepare(path)

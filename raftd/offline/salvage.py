@@ -25,7 +25,7 @@ from raftd.state_machine.kv.records import KEY, KEY_END
 from raftd.storage import keys
 from raftd.storage.bounds import bounds_of, checked_bounds
 from raftd.storage.cluster_settings import ClusterSettings
-from raftd.storage.data_dir import DB_DIR, bytes_in, exists, read_file, require_db_target
+from raftd.storage.data_dir import DB_DIR, bytes_in, exists, read_file, require_link_targets
 from raftd.storage.identity import SIDE_IDENTITY, Identity, IdentityError
 from raftd.storage.incomplete import SIDE_INCOMPLETE
 from raftd.storage.kvstore import (
@@ -63,7 +63,7 @@ def run(arguments: Arguments) -> Result:
     with locked({**arguments, "read_only": read_only}) as source:
         if target.resolve().is_relative_to(source.resolve()):
             raise DataDirError(f"--to {target} is the damaged directory, or lies in it")
-        require_db_target(source)
+        require_link_targets(source)
         if not exists(source / DB_DIR):
             raise CorruptionError(f"{source / DB_DIR} is gone", NOT_SALVAGEABLE)
         size = bytes_in(source / DB_DIR)
@@ -97,7 +97,7 @@ class _Salvage:
         self._damaged = damaged
         self._lost = [
             f"the file {DB_DIR}/{name}, which the disk cannot open; if it can be rescued, salvage"
-            " again"
+            " again to another directory"
             for name in damaged.left_out
         ]
         self._lost += damaged.lost

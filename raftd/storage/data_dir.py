@@ -20,6 +20,7 @@ DB_DIR: Final = "db"
 LOCK_FILE: Final = "LOCK"
 INITIALIZING: Final = "initializing"
 """Side file that exists from the creation of a database until its first contents are durable."""
+NO_LINKED_DB: Final = "a new database cannot be created behind a link, so remove it for a new node"
 
 
 class DirectoryLock:
@@ -117,7 +118,7 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
     if not stat.S_ISDIR(found.st_mode):
         raise DataDirError(f"{data_dir} is not a directory; give --data-dir one of this node's own")
     if found.st_mode & stat.S_ISVTX and any(data_dir.iterdir()):
-        if exists(data_dir / "identity.json"):  # In another directory it would have no data.
+        if is_initialized(data_dir):  # In another directory it would have no data.
             raise DataDirError(
                 f"data directory {data_dir} has the sticky bit, like one that all users share; if"
                 " only this node uses it, run chmod o-w,-t on it; otherwise move the node's files"
@@ -129,13 +130,12 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
     if found.st_uid == os.geteuid():
         if correct_mode:
             _restrict_mode(data_dir, found)
-    elif found.st_uid == 0 and found.st_mode & stat.S_IWOTH:
+    elif found.st_uid == 0 and found.st_mode & (stat.S_IWOTH | stat.S_ISVTX):
+        flaw = "every user may write to it" if found.st_mode & stat.S_IWOTH else "it is sticky"
         advice = "make it writable for the node's group alone (chgrp, chmod g+rwx,o-w,-t)"
         if not is_initialized(data_dir):  # Otherwise the node would start without its data.
             advice += ", or give --data-dir a new directory in it"
-        raise DataDirError(
-            f"data directory {data_dir} belongs to root, and every user may write to it; {advice}"
-        )
+        raise DataDirError(f"data directory {data_dir} belongs to root, and {flaw}; {advice}")
     # The root of a mounted volume belongs to root, who can change everything anyway.
     elif found.st_uid != 0:
         raise DataDirError(
@@ -152,9 +152,9 @@ def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
 
 
 def _restrict_mode(data_dir: Path, found: os.stat_result) -> None:
-    """Close a directory to users who could otherwise replace its files."""
+    """Close a directory to other users. With a sticky bit, the next start would refuse it."""
     if not is_group_volume(found):
-        if found.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+        if found.st_mode & (stat.S_ISVTX | stat.S_IWGRP | stat.S_IWOTH):
             data_dir.chmod(0o700)
     elif found.st_mode & (stat.S_ISVTX | stat.S_IWOTH):
         data_dir.chmod(found.st_mode & (stat.S_ISGID | stat.S_IRWXU | stat.S_IRWXG))
@@ -192,20 +192,24 @@ def broken_link(path: Path) -> str:
     return f"{path} is a link to {path.readlink()}, which does not exist"
 
 
-def require_db_target(data_dir: Path) -> None:
-    """Raise DataDirError if the database may be on a disk that is not mounted, behind a link.
+def require_link_targets(data_dir: Path) -> None:
+    """Raise DataDirError if ``db``, or a folder above it, links to a disk that may be unmounted.
 
-    It is then not known to be lost, and no new one may take its place.
+    The database is then not known to be lost, and no new one may take its place.
     """
     db_path = data_dir / DB_DIR
     problem = "".join(map(broken_link, (db_path, *db_path.parents)))  # At most one is visible.
-    if os.path.islink(db_path) and os.path.isdir(db_path) and not os.listdir(db_path):
-        problem = f"{db_path} is a link to {db_path.readlink()}, which is empty"
+    advice = (
+        "mount its disk, or correct the link; if that disk is lost for good, replace the node or"
+        " restore a backup"
+    )
+    if os.path.islink(db_path):
+        if os.path.isdir(db_path) and set(os.listdir(db_path)) <= {"lost+found"}:
+            problem = f"{db_path} is a link to {db_path.readlink()}, which is empty"
+        if not exists(data_dir / "identity.json"):
+            advice += f"; {NO_LINKED_DB}"
     if problem:
-        raise DataDirError(
-            f"{problem}; mount its disk, or correct the link; if that disk is lost for good, remove"
-            " the link and try again for advice"
-        )
+        raise DataDirError(f"{problem}; {advice}")
 
 
 def is_initialized(data_dir: Path) -> bool:

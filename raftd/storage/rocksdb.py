@@ -36,6 +36,7 @@ from raftd.storage.damage import clear_damage, is_damage, record_damage, refuse_
 from raftd.storage.data_dir import (
     DB_DIR,
     INITIALIZING,
+    NO_LINKED_DB,
     DirectoryLock,
     check_data_dir,
     check_name,
@@ -43,7 +44,7 @@ from raftd.storage.data_dir import (
     io_errors,
     is_initialized,
     read_file,
-    require_db_target,
+    require_link_targets,
     write_file,
 )
 from raftd.storage.group_volume import share_with_group
@@ -209,7 +210,7 @@ class RocksStore:
         path = Path(data_dir)
         check_name(path)
         try:
-            require_db_target(path)
+            require_link_targets(path)
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             fault = host_fault(error)
@@ -225,6 +226,8 @@ class RocksStore:
                     " forget votes and acknowledged entries; start the node on it, or give another"
                     " --data-dir; do not delete it: it may have the newest data"
                 )
+            if (path / DB_DIR).is_symlink():
+                raise DataDirError(f"{path / DB_DIR} is a link; {NO_LINKED_DB}")
             sync_parents(path)
             write_file(path, INITIALIZING, b"{}\n")
             for name in ("identity", SIDE_INCOMPLETE, SIDE_GROWTH, SIDE_REFUSED):
@@ -282,7 +285,7 @@ class RocksStore:
             for folder in (path, path / DB_DIR):
                 os.scandir(folder).close()
             return
-        require_db_target(path)
+        require_link_targets(path)
         if is_initialized(path):
             raise CorruptionError(
                 f"the database in {path / DB_DIR} is gone or has lost its file CURRENT, though this"

@@ -203,7 +203,8 @@ def test_the_remains_of_a_killed_restore_are_no_failure_of_the_disk(volume):
     assert "permission is denied" in as_nobody(create, groups=(GROUP,))
 
 
-def test_the_advice_for_an_open_volume_lasts_beyond_the_first_start(volume):
+@pytest.mark.parametrize("first_mode", [0o1777, 0o3770])
+def test_the_advice_for_a_sticky_volume_lasts_beyond_the_first_start(volume, first_mode):
     def refusal():
         try:
             check_data_dir(volume)
@@ -213,7 +214,7 @@ def test_the_advice_for_an_open_volume_lasts_beyond_the_first_start(volume):
 
     data = volume.rename(volume.with_name("data"))
     volume.mkdir()
-    mount(volume, mode=0o1777)
+    mount(volume, mode=first_mode)
     mode = re.search(r"chmod ([^)]+)\)", as_nobody(refusal, gid=volume.stat().st_gid))[1]
     subprocess.run(["chmod", mode, volume], check=True)
     shutil.copy(data / "identity.json", volume)

@@ -439,7 +439,7 @@ def test_a_directory_of_another_user_is_refused(
     monkeypatch.setattr(os, "geteuid", lambda: 4711)
     RocksStore.open(data_dir).close()
     data_dir.chmod(0o777)
-    with pytest.raises(DataDirError, match=r"every user may write to it.*o-w\)$"):
+    with pytest.raises(DataDirError, match=r"every user may write to it.*o-w,-t\)$"):
         RocksStore.open(data_dir)
     (empty := data_dir / "empty").mkdir()
     empty.chmod(0o777)

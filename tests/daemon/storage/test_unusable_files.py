@@ -97,6 +97,40 @@ def test_no_store_is_begun_over_a_broken_link(cluster, tmp_path):
     require_value(cluster)
 
 
+@pytest.mark.parametrize("is_unfinished", [False, True])
+def test_a_new_node_is_told_to_do_without_a_link(cluster, tmp_path, is_unfinished):
+    node = cluster[1]
+    shutil.rmtree(node.data_dir)
+    node.data_dir.mkdir(mode=0o700)
+    (node.data_dir / "db").symlink_to(tmp_path)
+    (tmp_path / "lost+found").mkdir()
+    if is_unfinished:
+        (node.data_dir / "initializing.json").touch()
+        (tmp_path / "CURRENT").touch()
+    status, message = failed_start(node)
+    assert (status, "remove it for a new node" in message) == (PRECONDITION, True)
+    (node.data_dir / "db").unlink()
+    cluster.start()
+
+
+def test_an_offline_command_names_a_broken_link_above_the_data(tmp_path):
+    (tmp_path / "link").symlink_to(tmp_path / "disk")
+    ran = run_ctl("offline", "info", "--data-dir", str(tmp_path / "link" / "data"))
+    assert (ran.code, f"{tmp_path}/link is a link" in ran.err) == (PRECONDITION, True)
+
+
+def test_a_node_that_begins_in_its_sticky_directory_starts_again(cluster):
+    node = cluster[1]
+    shutil.rmtree(node.data_dir)
+    node.data_dir.mkdir()
+    node.data_dir.chmod(0o1755)
+    cluster.start()
+    with node.client() as client:
+        client.kv.put("key", "value")
+    node.kill()
+    require_value(cluster)
+
+
 def test_a_sticky_directory_with_data_is_not_given_up(cluster):
     node = cluster[1]
     node.data_dir.chmod(0o1777)
