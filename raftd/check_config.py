@@ -27,6 +27,7 @@ from raftd.storage.data_dir import (
     check_name,
     exists,
     is_initialized,
+    refuse_linked_db,
     require_link_targets,
 )
 from raftd.storage.file_access import check_access, check_access_for_new
@@ -209,6 +210,7 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
 
 def _check_new_data(config: DaemonConfig, directory: Path) -> Iterator[str]:
     require_link_targets(directory)
+    refuse_linked_db(directory)
     check_access_for_new(directory)
     if config.bootstrap == "never":
         yield (

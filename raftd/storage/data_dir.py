@@ -20,7 +20,7 @@ DB_DIR: Final = "db"
 LOCK_FILE: Final = "LOCK"
 INITIALIZING: Final = "initializing"
 """Side file that exists from the creation of a database until its first contents are durable."""
-NO_LINKED_DB: Final = "a new database cannot be created behind a link, so remove it for a new node"
+_NO_LINKED_DB: Final = "a new database cannot be created behind a link, so remove it for a new node"
 
 
 class DirectoryLock:
@@ -201,15 +201,21 @@ def require_link_targets(data_dir: Path) -> None:
     problem = "".join(map(broken_link, (db_path, *db_path.parents)))  # At most one is visible.
     advice = (
         "mount its disk, or correct the link; if that disk is lost for good, replace the node or"
-        " restore a backup"
+        " restore a backup, in another data directory"
     )
     if os.path.islink(db_path):
         if os.path.isdir(db_path) and set(os.listdir(db_path)) <= {"lost+found"}:
             problem = f"{db_path} is a link to {db_path.readlink()}, which is empty"
         if not exists(data_dir / "identity.json"):
-            advice += f"; {NO_LINKED_DB}"
+            advice += f"; {_NO_LINKED_DB}"
     if problem:
         raise DataDirError(f"{problem}; {advice}")
+
+
+def refuse_linked_db(data_dir: Path) -> None:
+    """Raise DataDirError if a new database would have to replace a link."""
+    if os.path.islink(data_dir / DB_DIR):
+        raise DataDirError(f"{data_dir / DB_DIR} is a link; {_NO_LINKED_DB}")
 
 
 def is_initialized(data_dir: Path) -> bool:

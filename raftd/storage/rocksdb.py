@@ -36,7 +36,6 @@ from raftd.storage.damage import clear_damage, is_damage, record_damage, refuse_
 from raftd.storage.data_dir import (
     DB_DIR,
     INITIALIZING,
-    NO_LINKED_DB,
     DirectoryLock,
     check_data_dir,
     check_name,
@@ -44,6 +43,7 @@ from raftd.storage.data_dir import (
     io_errors,
     is_initialized,
     read_file,
+    refuse_linked_db,
     require_link_targets,
     write_file,
 )
@@ -226,8 +226,7 @@ class RocksStore:
                     " forget votes and acknowledged entries; start the node on it, or give another"
                     " --data-dir; do not delete it: it may have the newest data"
                 )
-            if (path / DB_DIR).is_symlink():
-                raise DataDirError(f"{path / DB_DIR} is a link; {NO_LINKED_DB}")
+            refuse_linked_db(path)
             sync_parents(path)
             write_file(path, INITIALIZING, b"{}\n")
             for name in ("identity", SIDE_INCOMPLETE, SIDE_GROWTH, SIDE_REFUSED):

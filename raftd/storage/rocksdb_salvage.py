@@ -25,7 +25,7 @@ from raftd.storage.wal_verdict import EVIDENCE, Expected, Verdict, judge
 from raftwire.limits import MIB
 
 _UNREADABLE: Final = (errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
-_WITHOUT_DATA: Final = ("LOG", "LOCK", "OPTIONS", ROCKSDICT_FILE)
+_WITHOUT_DATA: Final = ("LOG", "LOCK", ROCKSDICT_FILE)
 _PAGE: Final = 4096
 _FLIPS_MAX: Final = 16
 _TABLE: Final = re.compile(r"[0-9]+\.sst")
@@ -67,9 +67,8 @@ class DamagedStore:
         self._damaged_tables: set[str] = set()
         self.left_out = _copy_files(data_dir / DB_DIR, self._copy / DB_DIR, progress)
         has_evidence = _copy_evidence(data_dir, self._copy)
-        # Without IDENTITY, the side files are taken for those of another database.
-        lacks_wal = any(name == "IDENTITY" or name.endswith(".log") for name in self.left_out)
-        self.wal_is_cut = lacks_wal or not has_evidence
+        # Not only a WAL file: others are needed to check the WAL, or to read it after a rebuild.
+        self.wal_is_cut = bool(self.left_out) or not has_evidence
         self.expected = Expected.read(self._copy)
         try:
             self._repair_wal()

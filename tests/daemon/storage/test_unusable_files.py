@@ -76,6 +76,7 @@ def test_a_link_to_a_disk_that_is_not_mounted(cluster, tmp_path, name, state, st
         assert problem in node.check_config().stderr
         ended, message = failed_start(node)
         assert (ended, problem in message) == (status, True)
+        assert ("in another data directory" in message) == (name != "snapshots")
         Path(away).rename(disk)
         require_value(cluster)
     finally:
@@ -107,6 +108,7 @@ def test_a_new_node_is_told_to_do_without_a_link(cluster, tmp_path, is_unfinishe
     if is_unfinished:
         (node.data_dir / "initializing.json").touch()
         (tmp_path / "CURRENT").touch()
+    assert "remove it for a new node" in node.check_config().stderr
     status, message = failed_start(node)
     assert (status, "remove it for a new node" in message) == (PRECONDITION, True)
     (node.data_dir / "db").unlink()

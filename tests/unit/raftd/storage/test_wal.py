@@ -501,9 +501,9 @@ def test_salvage_goes_on_without_any_file_that_the_disk_cannot_open(
             work = tmp_path / "work" / file.name
             with closing(DamagedStore(copy, work, lambda done: None)) as damaged:
                 found = len(list(damaged.scan(STATE, b"0", b"1")))
-                has_data = not file.name.startswith(("LOG", "LOCK", "OPTIONS", "rocksdict"))
+                has_data = not file.name.startswith(("LOG", "LOCK", "rocksdict"))
                 assert damaged.left_out == [file.name] * has_data
-                assert damaged.wal_is_cut == (file.suffix == ".log" or file.name == "IDENTITY")
+                assert damaged.wal_is_cut == has_data
         assert found == (0 if file == newest_wal(copy) else SYNCED), file.name
 
 
