@@ -67,9 +67,9 @@ class DamagedStore:
         self._damaged_tables: set[str] = set()
         self.left_out = _copy_files(data_dir / DB_DIR, self._copy / DB_DIR, progress)
         has_evidence = _copy_evidence(data_dir, self._copy)
-        # Not only a WAL file: others are needed to check the WAL, or to read it after a rebuild.
-        self.wal_is_cut = bool(self.left_out) or not has_evidence
         self.expected = Expected.read(self._copy)
+        # Not only a WAL file: others are needed to check the WAL, or to read it after a rebuild.
+        self.wal_is_cut = bool(self.left_out) or not has_evidence or not self.expected.has_mark
         try:
             self._repair_wal()
             self._kv = RocksStore.open_read_only(self._copy)
@@ -80,6 +80,7 @@ class DamagedStore:
                 " was rebuilt, so ANY record may be missing or outdated, and deleted ones may be"
                 " back"
             )
+            self.wal_is_cut = True  # It has no verdict, and a rebuild skips what it cannot read.
             _add_table_for_each_family(self._copy / DB_DIR, work / "families")
             self._kv = _rebuild(self._copy)
 

@@ -7,6 +7,7 @@ writeback after a power loss.
 
 import ctypes
 import os
+import re
 import zlib
 from pathlib import Path
 from typing import Final
@@ -17,6 +18,8 @@ from raftd.storage.kvstore import CorruptionError
 
 SYNC_MARK_FILE: Final = "synced"
 
+_UUID: Final = re.compile(rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+
 # os.pwrite releases the GIL, so the flush thread would wait up to 5 ms to reacquire it before it
 # could report its flush. PyDLL keeps the GIL.
 _pwrite = ctypes.PyDLL(None).pwrite
@@ -24,11 +27,11 @@ _pwrite.argtypes = (ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_lon
 _pwrite.restype = ctypes.c_ssize_t
 
 
-def read_sync_mark(data_dir: Path) -> int:
+def read_sync_mark(data_dir: Path, database: int) -> int:
     """Return the mark; 0 if it is missing, unreadable, or belongs to another database."""
     try:
         sealed = read_file(data_dir / SYNC_MARK_FILE)
-        return int.from_bytes(keys.unseal(sealed, "the sync mark", database_id(data_dir)))
+        return int.from_bytes(keys.unseal(sealed, "the sync mark", database))
     except (FileNotFoundError, CorruptionError):
         return 0
 
@@ -64,7 +67,16 @@ def database_id(data_dir: Path) -> int:
 
     Earlier releases recreate it without removing the mark.
     """
+    return zlib.crc32(_read_uuid(data_dir))
+
+
+def has_intact_id(data_dir: Path) -> bool:
+    """Return whether the source of `database_id` looks as RocksDB writes it."""
+    return _UUID.fullmatch(_read_uuid(data_dir)) is not None
+
+
+def _read_uuid(data_dir: Path) -> bytes:
     try:
-        return zlib.crc32(read_file(data_dir / DB_DIR / "IDENTITY"))
+        return read_file(data_dir / DB_DIR / "IDENTITY")
     except FileNotFoundError:
-        return 0
+        return b""

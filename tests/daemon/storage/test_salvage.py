@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from raftd.storage.fragments import read_record
 from raftd.storage.identity import decode_json, encode_json
 from raftd.storage.incomplete import TERM_UNKNOWN
 from raftd.storage.kvstore import ColumnFamily, CorruptionError
@@ -155,6 +156,20 @@ def test_a_loss_in_the_wal_is_reported_without_the_sync_mark(cluster, log, bound
         file.unlink()
     done, missing = salvage(cluster)
     assert missing
+    assert done["lost"] == [f"all writes after log index {done['last_index']}"]
+
+
+@pytest.mark.parametrize("name", ["db/IDENTITY", "synced"])
+def test_a_zeroed_file_hides_no_loss_of_whole_records(cluster, name):
+    data_dir = cluster[1].data_dir
+    (file,) = (data_dir / "db").glob("*.log")
+    data, end = file.read_bytes(), 0
+    while end < data.index(VALUES[b"k130"][500:520]):
+        end = read_record(data, end, verify=True)[1]
+    file.write_bytes(data[:end])
+    (data_dir / name).write_bytes(bytes((data_dir / name).stat().st_size))
+    done, missing = salvage(cluster)
+    assert missing == [key for key in VALUES if key > b"k130"]
     assert done["lost"] == [f"all writes after log index {done['last_index']}"]
 
 

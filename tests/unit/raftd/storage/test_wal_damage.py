@@ -6,6 +6,7 @@ reports what it loses.
 
 import shutil
 from contextlib import closing
+from itertools import product
 
 import pytest
 
@@ -15,6 +16,7 @@ from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import ColumnFamily, CorruptionError
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore
+from raftd.storage.wal_verdict import Expected
 from tests.torture.store_history import (
     MANIFEST_SIZES,
     copy_of,
@@ -105,6 +107,58 @@ def test_no_damage_passes_for_a_prefix(tmp_path, rng, attempt):
         assert outcome(RocksStore.open, copy) == seen, how
         assert seen is not None, how
         assert seen == REFUSED or seen >= marked, how
+
+
+SPOILED = {
+    "gone": lambda file: file.unlink(),
+    "empty": lambda file: file.write_bytes(b""),
+    "zeroed": lambda file: file.write_bytes(bytes(file.stat().st_size)),
+    "cut": lambda file: file.write_bytes(file.read_bytes()[:-3]),
+    # An IDENTITY then looks like that of another database.
+    "changed": lambda file: file.write_bytes(file.read_bytes()[:-8] + b"01234567"),
+}
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("attempt", range(60))
+def test_damage_to_another_file_hides_no_loss_in_the_wal(tmp_path, rng, attempt):
+    count = rng.randint(2, 8)
+    with closing(open_store(tmp_path / "running", MANIFEST_SIZES[-1])) as store:
+        for number in range(count):
+            write(store, number, rng)
+        store.sync()
+        intact = copy_of(store, tmp_path / "crashed")
+    (log,) = wal.wal_files(intact / "db")
+    # Nothing in the WAL itself shows a loss of whole records.
+    kept = log.read_bytes()[: rng.choice(starts_of_records(log.read_bytes())[1:-1])]
+    others = [file for file in intact.rglob("*") if file.is_file() and file != log]
+    copy, work = tmp_path / "copy", tmp_path / "work"
+    for file, kind in product(sorted(file.relative_to(intact) for file in others), SPOILED):
+        shutil.copytree(intact, copy)
+        (copy / "db" / log.name).write_bytes(kept)
+        SPOILED[kind](copy / file)
+        with closing(DamagedStore(copy, work, lambda _: None)) as damaged:
+            assert damaged.wal_is_cut, (file, kind)
+        # A start cannot tell these from a mark that is old, or of an earlier database.
+        if file.name != "synced" and (file.name, kind) != ("IDENTITY", "changed"):
+            assert outcome(RocksStore.open_read_only, copy, stopped=True) == REFUSED, (file, kind)
+            assert outcome(RocksStore.open, copy) == REFUSED, (file, kind)
+        shutil.rmtree(copy)
+        shutil.rmtree(work)
+
+
+@pytest.mark.parametrize("kind", SPOILED)
+def test_a_store_goes_on_without_its_identity_file(tmp_path, rng, kind):
+    data_dir = tmp_path / "running"
+    for run in range(3):
+        with closing(open_store(data_dir, MANIFEST_SIZES[-1])) as store:
+            assert writes_in(store) == run
+            write(store, run, rng)
+            store.sync()
+            data_dir = copy_of(store, tmp_path / f"crashed-{run}")
+        assert Expected.read(data_dir).has_mark
+        if run == 0:
+            SPOILED[kind](data_dir / "db" / "IDENTITY")
 
 
 @pytest.mark.sample(2)
