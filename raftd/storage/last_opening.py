@@ -8,13 +8,13 @@ without counting that in the bounds, as its failed starts and its recoveries do.
 import contextlib
 import os
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from raftd.storage import manifest, wal
 from raftd.storage.data_dir import DB_DIR, exists, read_file, write_file
 from raftd.storage.identity import decode_json, encode_json
 from raftd.storage.kvstore import CorruptionError
-from raftd.storage.sync_mark import database_id, has_intact_id
+from raftd.storage.sync_mark import database_id, database_ids
 from raftwire._folders import sync_dir
 
 SIDE_OPENED: Final = "opened"
@@ -63,31 +63,15 @@ def record_opening(data_dir: Path, opening: Opening, opens: int) -> None:
         write_file(data_dir, SIDE_OPENED, encode_json(values))
 
 
-def expected_database(data_dir: Path) -> int:
-    """Return the `database_id` that the record and the sync mark must have to count.
-
-    A recreated database has an intact id. One whose id is lost is still that of the record.
-    """
-    if not has_intact_id(data_dir):
-        with contextlib.suppress(FileNotFoundError, KeyError, CorruptionError):
-            return int(_read_record(data_dir)["database"])
-    return database_id(data_dir)
-
-
-def last_opening(data_dir: Path, database: int, opens: int) -> Opening | None:
+def last_opening(data_dir: Path, opens: int) -> Opening | None:
     """Return the record; None if there is none, or it is outdated.
 
     Args:
-        database: See `expected_database`.
         opens: The count in the bounds. An earlier release raises it, and leaves the record.
     """
     try:
-        values = _read_record(data_dir)
-        is_current = (values["database"], values["opens"]) == (database, opens)
+        values = decode_json(read_file(data_dir / f"{SIDE_OPENED}.json"), SIDE_OPENED)
+        is_current = values["opens"] == opens and values["database"] in database_ids(data_dir)
         return Opening(*(values[name] for name in Opening._fields)) if is_current else None
     except (FileNotFoundError, KeyError, CorruptionError):
         return None
-
-
-def _read_record(data_dir: Path) -> dict[str, Any]:
-    return decode_json(read_file(data_dir / f"{SIDE_OPENED}.json"), SIDE_OPENED)

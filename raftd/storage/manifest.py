@@ -15,6 +15,9 @@ _FLUSH: Final = re.compile(rb"\x02([\x80-\xff]*[\x00-\x7f])\x09")
 """The start of the record of a flush: the tag of the log number, that number as a varint, and the
 tag of the previous log number, which the state at the top of a manifest lacks."""
 
+_ID: Final = re.compile(rb"\x81\x40\x24(.{36})")
+"""The start of the first record: the tag of the database's id, its length, and that UUID."""
+
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
@@ -50,6 +53,17 @@ def current_number(db_path: Path) -> int:
 def file_of(db_path: Path, number: int) -> Path:
     """Return the path of a manifest."""
     return db_path / f"MANIFEST-{number:06}"
+
+
+def stored_id(db_path: Path) -> bytes | None:
+    """Return the UUID of the database; None if the start of the manifest is gone or damaged."""
+    try:
+        data = read_file(file_of(db_path, current_number(db_path)))
+        end = fragments.read_record(data, 0, verify=True)[1]
+    except (FileNotFoundError, Unreadable):
+        return None
+    found = _ID.match(data, FRAGMENT.size, end)
+    return found[1] if found else None
 
 
 def scan(data: bytes, *, verify: bool = False) -> Records:

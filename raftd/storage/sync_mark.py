@@ -5,20 +5,20 @@ synced itself, so it is never too high: exact after a process crash, and as old 
 writeback after a power loss.
 """
 
+import contextlib
 import ctypes
 import os
-import re
 import zlib
 from pathlib import Path
 from typing import Final
 
-from raftd.storage import keys
+from raftd.storage import keys, manifest
 from raftd.storage.data_dir import DB_DIR, read_file
 from raftd.storage.kvstore import CorruptionError
 
 SYNC_MARK_FILE: Final = "synced"
 
-_UUID: Final = re.compile(rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_MARK_BYTES: Final = len(keys.seal(keys.pack_u64(0)))
 
 # os.pwrite releases the GIL, so the flush thread would wait up to 5 ms to reacquire it before it
 # could report its flush. PyDLL keeps the GIL.
@@ -27,13 +27,17 @@ _pwrite.argtypes = (ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_lon
 _pwrite.restype = ctypes.c_ssize_t
 
 
-def read_sync_mark(data_dir: Path, database: int) -> int:
+def read_sync_mark(data_dir: Path) -> int:
     """Return the mark; 0 if it is missing, unreadable, or belongs to another database."""
     try:
-        sealed = read_file(data_dir / SYNC_MARK_FILE)
-        return int.from_bytes(keys.unseal(sealed, "the sync mark", database))
-    except (FileNotFoundError, CorruptionError):
+        # A writer leaves whatever follows the mark.
+        sealed = read_file(data_dir / SYNC_MARK_FILE)[:_MARK_BYTES]
+    except FileNotFoundError:
         return 0
+    for database in database_ids(data_dir):
+        with contextlib.suppress(CorruptionError):
+            return int.from_bytes(keys.unseal(sealed, "the sync mark", database))
+    return 0
 
 
 class SyncMark:
@@ -67,16 +71,13 @@ def database_id(data_dir: Path) -> int:
 
     Earlier releases recreate it without removing the mark.
     """
-    return zlib.crc32(_read_uuid(data_dir))
-
-
-def has_intact_id(data_dir: Path) -> bool:
-    """Return whether the source of `database_id` looks as RocksDB writes it."""
-    return _UUID.fullmatch(_read_uuid(data_dir)) is not None
-
-
-def _read_uuid(data_dir: Path) -> bytes:
     try:
-        return read_file(data_dir / DB_DIR / "IDENTITY")
+        return zlib.crc32(read_file(data_dir / DB_DIR / "IDENTITY"))
     except FileNotFoundError:
-        return b""
+        return 0
+
+
+def database_ids(data_dir: Path) -> list[int]:
+    """Return what `database_id` is now, and what it was if IDENTITY has been lost or damaged."""
+    uuid = manifest.stored_id(data_dir / DB_DIR)
+    return [database_id(data_dir), *([] if uuid is None else [zlib.crc32(uuid)])]

@@ -13,7 +13,7 @@ from raftd.storage import wal
 from raftd.storage.bounds import SIDE_BOUNDS, check_wal_position, recorded_bounds
 from raftd.storage.identity import IdentityError
 from raftd.storage.kvstore import CorruptionError, Position
-from raftd.storage.last_opening import SIDE_OPENED, Opening, expected_database, last_opening
+from raftd.storage.last_opening import SIDE_OPENED, Opening, last_opening
 from raftd.storage.manifest import Manifest, file_of
 from raftd.storage.sync_mark import SYNC_MARK_FILE, read_sync_mark
 
@@ -33,12 +33,11 @@ class Expected:
     @classmethod
     def read(cls, data_dir: Path) -> "Expected":
         """Read the files of a data directory; a missing or garbled one demands nothing."""
-        bounds, database = recorded_bounds(data_dir), expected_database(data_dir)
-        mark = read_sync_mark(data_dir, database)
+        bounds, mark = recorded_bounds(data_dir), read_sync_mark(data_dir)
         return cls(
             bounds.position,
             max(mark, bounds.sequence),
-            last_opening(data_dir, database, bounds.opens),
+            last_opening(data_dir, bounds.opens),
             has_mark=mark > 0,
         )
 

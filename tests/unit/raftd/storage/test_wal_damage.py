@@ -114,6 +114,7 @@ SPOILED = {
     "empty": lambda file: file.write_bytes(b""),
     "zeroed": lambda file: file.write_bytes(bytes(file.stat().st_size)),
     "cut": lambda file: file.write_bytes(file.read_bytes()[:-3]),
+    "longer": lambda file: file.write_bytes(file.read_bytes() + b"\n"),
     # An IDENTITY then looks like that of another database.
     "changed": lambda file: file.write_bytes(file.read_bytes()[:-8] + b"01234567"),
 }
@@ -123,12 +124,15 @@ SPOILED = {
 @pytest.mark.parametrize("attempt", range(60))
 def test_damage_to_another_file_hides_no_loss_in_the_wal(tmp_path, rng, attempt):
     count = rng.randint(2, 8)
-    with closing(open_store(tmp_path / "running", MANIFEST_SIZES[-1])) as store:
+    limit, is_recorded = rng.choice(MANIFEST_SIZES), bool(attempt % 2)
+    for _ in range(rng.randint(0, 2)):
+        open_store(tmp_path / "running", limit, is_recorded=is_recorded).close()
+    with closing(open_store(tmp_path / "running", limit, is_recorded=is_recorded)) as store:
         for number in range(count):
             write(store, number, rng)
         store.sync()
         intact = copy_of(store, tmp_path / "crashed")
-    (log,) = wal.wal_files(intact / "db")
+    log = wal.wal_files(intact / "db")[-1]  # An obsolete one may await its deletion.
     # Nothing in the WAL itself shows a loss of whole records.
     kept = log.read_bytes()[: rng.choice(starts_of_records(log.read_bytes())[1:-1])]
     others = [file for file in intact.rglob("*") if file.is_file() and file != log]
@@ -139,12 +143,26 @@ def test_damage_to_another_file_hides_no_loss_in_the_wal(tmp_path, rng, attempt)
         SPOILED[kind](copy / file)
         with closing(DamagedStore(copy, work, lambda _: None)) as damaged:
             assert damaged.wal_is_cut, (file, kind)
-        # A start cannot tell these from a mark that is old, or of an earlier database.
-        if file.name != "synced" and (file.name, kind) != ("IDENTITY", "changed"):
+        # A start cannot tell that from what a power loss leaves.
+        if file.name != "synced" or kind == "longer":
             assert outcome(RocksStore.open_read_only, copy, stopped=True) == REFUSED, (file, kind)
             assert outcome(RocksStore.open, copy) == REFUSED, (file, kind)
         shutil.rmtree(copy)
         shutil.rmtree(work)
+
+
+@pytest.mark.parametrize("kind", SPOILED)
+def test_the_files_of_an_earlier_database_demand_nothing(tmp_path, rng, kind):
+    with closing(open_store(tmp_path / "earlier", MANIFEST_SIZES[-1])) as store:
+        write(store, 0, rng)
+        store.sync()
+    open_store(data_dir := tmp_path / "recreated", MANIFEST_SIZES[-1]).close()
+    for name in ("synced", "opened.json"):
+        shutil.copy(store.data_dir / name, data_dir)
+    SPOILED[kind](data_dir / "db" / "IDENTITY")
+    expected = Expected.read(data_dir)
+    assert (expected.has_mark, expected.opening) == (False, None)
+    assert outcome(RocksStore.open, data_dir) == 0
 
 
 @pytest.mark.parametrize("kind", SPOILED)
