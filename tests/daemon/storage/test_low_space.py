@@ -6,7 +6,7 @@ import random
 import re
 import shutil
 import signal
-from contextlib import closing
+from contextlib import closing, suppress
 from unittest.mock import Mock
 
 import pytest
@@ -220,13 +220,25 @@ def test_small_commands_that_remove_large_values_do_not_fill_the_disk(kind, in_f
             rest = iter(keys)
             await asyncio.gather(*(remove(client, rest) for _ in range(in_flight)))
 
+    def is_pressed():
+        """Take the space that RocksDB frees by itself, but not all that an alarm frees."""
+        status, size = client.status(), filler.stat().st_size
+        if "disk full" in node.log_path.read_text() or status.storage.bytes < 210 * MIB:
+            return True
+        more = min(shutil.disk_usage(node.data_dir).free - 60 * MIB, 600 * MIB - size)
+        if more > 0:
+            with filler.open("r+b") as stream, suppress(OSError):  # The node may have written.
+                os.posix_fallocate(stream.fileno(), size, more)
+        return False
+
     with Cluster(1) as cluster, small_disk(node := cluster[1], 1000):
         cluster.start()
         with node.client(timeout=60) as client:
             for key in keys:
                 client.kv.put(key, os.urandom(1000 * KIB))
             # An alarm drops the log and the history, which would otherwise free space later.
-            filler = fill(node, 60 * MIB)
+            (filler := node.data_dir / "filler").touch()
+            wait_for("an alarm", is_pressed)
             wait_for("the rewrite", lambda: client.status().storage.bytes < 210 * MIB, 120)
             wait_for("the end of the alarm", lambda: not client.status().health.reasons)
             filler.unlink()
