@@ -1,6 +1,7 @@
 """Applies a recovery plan to a survivor's store; `raftd.offline.recover` explains the steps."""
 
 import shutil
+from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -20,6 +21,7 @@ from raftd.storage.kvstore import ColumnFamily, KeyValueStore, StoreWriteError
 from raftd.storage.log_check import check_log
 from raftd.storage.log_store import SIDE_RECOVERING, LogStore
 from raftd.storage.records import encode_addresses
+from raftd.storage.sync_mark import SyncMark
 from raftd.storage.timeline import TimelineState, bar_earlier_releases, load_timeline, save_timeline
 from raftwire._folders import sync_dir
 
@@ -104,6 +106,9 @@ def _copy_data_dir(kv: KeyValueStore, target: Path) -> None:
     try:
         partial.mkdir(mode=0o700)
         kv.checkpoint(str(partial / DB_DIR))
+        # The copy keeps the database's id, so a later mark must not apply to it.
+        with closing(SyncMark(partial)) as mark:
+            mark.advance(kv.position().sequence)
         for name in (SIDE_BOUNDS, SIDE_IDENTITY, SIDE_INCOMPLETE, SIDE_GROWTH):
             if (data := kv.side_read(name)) is not None:
                 write_file(partial, name, data)

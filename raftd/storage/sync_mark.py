@@ -71,13 +71,17 @@ def database_id(data_dir: Path) -> int:
 
     Earlier releases recreate it without removing the mark.
     """
-    try:
-        return zlib.crc32(read_file(data_dir / DB_DIR / "IDENTITY"))
-    except FileNotFoundError:
-        return 0
+    return database_ids(data_dir)[0]
 
 
 def database_ids(data_dir: Path) -> list[int]:
-    """Return what `database_id` is now, and what it was if IDENTITY has been lost or damaged."""
-    uuid = manifest.stored_id(data_dir / DB_DIR)
-    return [database_id(data_dir), *([] if uuid is None else [zlib.crc32(uuid)])]
+    """Return the ids by the manifest and by IDENTITY, which agree unless one is damaged.
+
+    The manifest has a checksum, and a database cannot do without it. Earlier releases use IDENTITY.
+    """
+    try:
+        in_file = read_file(data_dir / DB_DIR / "IDENTITY")
+    except FileNotFoundError:
+        in_file = b""
+    in_manifest = manifest.stored_id(data_dir / DB_DIR)
+    return [zlib.crc32(uuid) for uuid in (in_manifest, in_file) if uuid is not None]

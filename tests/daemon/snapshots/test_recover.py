@@ -165,6 +165,24 @@ def test_data_that_has_changed_since_the_report_is_not_recovered(short_dir: Path
         cluster.start()
 
 
+def test_the_copy_from_before_a_recovery_has_its_own_sync_mark(short_dir: Path) -> None:
+    with running_cluster(1, "--state-machine", "kv") as cluster:
+        node, plan = cluster[1], short_dir / "plan.json"
+        with node.client(30.0) as client:
+            client.kv.put("key", "value")
+        node.kill()
+        raftctl("recover", "plan", collected(node, short_dir), "--force", "--out", plan)
+        copy = raftctl("recover", "apply", plan, "--data-dir", node.data_dir, "--yes")["backup"]
+        # As for a data directory that is a mount point, and cannot be renamed.
+        shutil.rmtree(node.data_dir / "db")
+        shutil.copytree(copy, node.data_dir, dirs_exist_ok=True)
+        cluster.start()
+        with node.client(30.0) as client:
+            assert client.kv.get("key").value == b"value"
+        salvaged = raftctl("offline", "salvage", "--data-dir", copy, "--to", short_dir / "new")
+        assert salvaged["complete"]
+
+
 def test_the_copy_from_before_a_recovery_knows_that_others_have_voted(short_dir: Path) -> None:
     with running_cluster(1) as cluster:
         first, second = cluster[1], cluster.join(2, 1)

@@ -174,9 +174,8 @@ def test_a_store_goes_on_without_its_identity_file(tmp_path, rng, kind):
             write(store, run, rng)
             store.sync()
             data_dir = copy_of(store, tmp_path / f"crashed-{run}")
+        SPOILED[kind if run == 0 else "gone"](data_dir / "db" / "IDENTITY")
         assert Expected.read(data_dir).has_mark
-        if run == 0:
-            SPOILED[kind](data_dir / "db" / "IDENTITY")
 
 
 @pytest.mark.sample(2)
