@@ -35,6 +35,7 @@ from raftd.storage.kvstore import (
 from raftd.storage.log_store import BOOTSTRAP_INDEX, SIDE_INITIALIZING, SIDE_RECOVERING, LogStore
 from raftd.storage.records import decode_entry
 from raftd.storage.rocksdb import RocksStore
+from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftd.telemetry.logger import Log
 from raftwire._folders import sync_dir
 
@@ -270,7 +271,7 @@ def _complete(directory: Path) -> None:
     folder = directory / MIGRATION_DIR
     if not _is_committed(directory):
         return  # Another process has already finished it.
-    moves = [(folder / f"{SIDE_BOUNDS}.json", directory / f"{SIDE_BOUNDS}.json")]
+    moves = [(folder / name, directory / name) for name in (f"{SIDE_BOUNDS}.json", SYNC_MARK_FILE)]
     if (folder / DB_DIR).exists():
         moves += [(directory / DB_DIR, folder / "replaced"), (folder / DB_DIR, directory / DB_DIR)]
     for source, target in moves:

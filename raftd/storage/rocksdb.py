@@ -185,8 +185,9 @@ class RocksStore:
                 is_small=is_small,
                 cuts=verdict.cuts(for_reading=True) if read_only and verdict else None,
             )
+            self.recovered = Position(self._db.latest_sequence_number(), wal_found)
             try:
-                self._mark = None if read_only else SyncMark(data_dir)
+                self._mark = None if read_only else SyncMark(data_dir, self.recovered.sequence)
             except OSError:
                 self._db.close()
                 raise
@@ -197,7 +198,6 @@ class RocksStore:
         ]
         self._tables = [self._db.get_column_family(family.name.lower()) for family in ColumnFamily]
         self._disk_budget = DiskBudget(self._tables, is_small=is_small)
-        self.recovered = Position(self._db.latest_sequence_number(), wal_found)
 
     # -- opening ---------------------------------------------------------------------------------
 

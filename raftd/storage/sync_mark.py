@@ -43,9 +43,14 @@ def read_sync_mark(data_dir: Path) -> int:
 class SyncMark:
     """Writes the mark of an open database."""
 
-    def __init__(self, data_dir: Path) -> None:
+    def __init__(self, data_dir: Path, found: int = 0) -> None:
+        """Prepare to mark the writes after ``found``, the last one that the database has now.
+
+        A database that is not written to may have been refused as that of another directory. The
+        mark must then stay, for the database that is put back.
+        """
         self._seed = database_id(data_dir)
-        self._sequence = 0
+        self._sequence = found
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         self._fd = os.open(data_dir / SYNC_MARK_FILE, flags, 0o600)
 

@@ -80,6 +80,7 @@ STEPS = [
     ("migrate.moved:1", False),
     ("migrate.moved:1", False),
     ("migrate.moved:1", False),
+    ("migrate.moved:1", False),
     ("migrate.removed", False),
     ("migrate.replay", False),
 ]

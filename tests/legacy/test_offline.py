@@ -142,7 +142,7 @@ def test_a_snapshot_made_before_the_first_election_restores(cluster, written):
 
 def test_an_interrupted_switch_is_completed(cluster):
     node = cluster[1]
-    node.variables = {failpoints.VARIABLE: "migrate.moved:2"}
+    node.variables = {failpoints.VARIABLE: "migrate.moved:3"}
     node.start()
     node.wait()
     assert not (node.data_dir / "db").exists()
