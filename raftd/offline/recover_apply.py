@@ -14,6 +14,8 @@ from raftd.storage.growth import SIDE_GROWTH
 from raftd.storage.identity import (
     SIDE_IDENTITY,
     Identity,
+    IdentityError,
+    require_created_together,
     stored_identity,
 )
 from raftd.storage.incomplete import SIDE_INCOMPLETE
@@ -46,11 +48,7 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
     """
     marker = kv.side_read(SIDE_RECOVERING)
     if marker is not None:
-        if Plan.decode(marker, "recovering.json") != plan:
-            raise RecoveryRefused(
-                "a recovery by another plan was begun here and not finished; finish that one, or"
-                " move this directory away and put its copy, *.before-recovery, in its place"
-            )
+        check_interrupted(kv, marker, plan)
         new = _new_identity(kv, plan)
         store = LogStore.open_for_recovery(kv, new)
     elif recovered(kv) == plan:
@@ -120,6 +118,25 @@ def _copy_data_dir(kv: KeyValueStore, target: Path) -> None:
             f"the data cannot be copied to {target} ({error.__cause__ or error}); it is unchanged;"
             " copy the directory yourself, then repeat the command with --no-backup"
         ) from error
+
+
+def check_interrupted(kv: KeyValueStore, marker: bytes, plan: Plan) -> None:
+    """Raise unless ``marker``, the contents of recovering.json, and the database fit the plan."""
+    if Plan.decode(marker, "recovering.json") != plan:
+        raise RecoveryRefused(
+            "a recovery by another plan was begun here and not finished; finish that one, or"
+            " move this directory away and put its copy, *.before-recovery, in its place"
+        )
+    found = stored_identity(kv)
+    cluster = found.cluster_id.hex()
+    if found.node_id != plan.node_id or cluster not in (plan.old_cluster_id, plan.new_cluster_id):
+        raise IdentityError(
+            f"the recovery was begun on node {plan.node_id} of cluster {plan.old_cluster_id}, but"
+            f" the database is that of node {found.node_id} of cluster {cluster}; two data"
+            " directories were mixed; put the right files back"
+        )
+    if (file_data := kv.side_read(SIDE_IDENTITY)) is not None:
+        require_created_together(Identity.decode(file_data, "identity.json"), found)
 
 
 def check_store(store: LogStore, plan: Plan) -> None:

@@ -76,8 +76,10 @@ def apply(arguments: Arguments) -> Result:
         backup = str(path.absolute().with_name(f"{path.absolute().name}.before-recovery"))
 
     def check_before_migration(store: LogStore) -> None:
-        if store.kv.side_read(SIDE_RECOVERING) is None:
+        if (marker := store.kv.side_read(SIDE_RECOVERING)) is None:
             recover_apply.check_store(store, plan)
+        else:
+            recover_apply.check_interrupted(store.kv, marker, plan)
 
     kv = open_store_blocking(path, check_before_migration, conversion_progress())
     try:

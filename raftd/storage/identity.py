@@ -145,7 +145,20 @@ def load_identity(kv: KeyValueStore) -> Identity:
             f"identity.json names node {identity.node_id}, the database beside it node"
             f" {stored.node_id}; two data directories were mixed; put the right files back"
         )
+    require_created_together(identity, stored)
     return stored
+
+
+def require_created_together(in_file: Identity, stored: Identity) -> None:
+    """Raise IdentityError if identity.json and the database come from different first starts.
+
+    The ids cannot tell: two bootstraps with the same ``--peers`` get the same ones.
+    """
+    if (in_file.created_ms, in_file.state_machine) != (stored.created_ms, stored.state_machine):
+        raise IdentityError(
+            "identity.json and the database beside it were not created together; two data"
+            " directories were mixed; put the right files back"
+        )
 
 
 def stored_identity(kv: KeyValueStore) -> Identity:

@@ -42,6 +42,7 @@ from raftd.storage.data_dir import (
     exists,
     io_errors,
     is_initialized,
+    is_open,
     read_file,
     refuse_linked_db,
     require_link_targets,
@@ -56,6 +57,7 @@ from raftd.storage.kvstore import (
     ColumnFamily,
     CorruptionError,
     DataDirError,
+    LockedError,
     Position,
     StoreClosed,
     StoreReadError,
@@ -246,11 +248,16 @@ class RocksStore:
         Raises:
             CorruptionError: The store is damaged, or was found damaged and not checked since.
             IdentityError: Synced writes are missing.
+            LockedError: Another process uses the directory or its database.
             StoreReadError: The system refused a call.
         """
         path = Path(data_dir)
         with _locked(path) as lock:
             cls.require_database(path)
+            # Through a link or a mount, a node of another directory may have this database. The
+            # write that it is making would be dropped as a torn tail, before RocksDB objects.
+            if is_open(path):
+                raise LockedError(str(path / DB_DIR), None)
             refuse_damaged(path)
             sync_parents(path)
             return cls(path, lock, verdict=_sound_verdict(path))

@@ -195,36 +195,3 @@ def test_the_copy_from_before_a_recovery_knows_that_others_have_voted(short_dir:
         (copy,) = cluster.folder.glob("*.before-recovery*")
         assert (copy / "growth.json").read_bytes() == growth
         assert not (first.data_dir / "growth.json").exists()
-
-
-@pytest.mark.parametrize("stranger", ["recovered", "unrelated"])
-def test_a_start_on_a_foreign_database_leaves_the_sync_mark(short_dir: Path, stranger: str) -> None:
-    with running_cluster(1, "--state-machine", "kv") as cluster:
-        node, other = cluster[1], short_dir / "other"
-        with node.client(30.0) as client:
-            client.kv.put("key", "value")
-        node.kill()
-        if stranger == "recovered":
-            shutil.copytree(node.data_dir, other)
-            plan = short_dir / "plan.json"
-            raftctl("recover", "plan", collected(node, short_dir), "--force", "--out", plan)
-            raftctl("recover", "apply", plan, "--data-dir", other, "--yes", "--no-backup")
-        else:
-            with running_cluster(1, "--state-machine", "kv") as second:
-                with second[1].client(30.0) as client:
-                    for number in range(20):
-                        client.kv.put("key", str(number))
-                second[1].kill()
-                shutil.copytree(second[1].data_dir, other)
-        database, mark = node.data_dir / "db", (node.data_dir / "synced").read_bytes()
-        shutil.move(database, short_dir / "own")
-        shutil.move(other / "db", database)
-        node.start()
-        assert node.wait() == 4
-        assert "two data directories were mixed" in node.last_lines()
-        assert (node.data_dir / "synced").read_bytes() == mark
-        shutil.rmtree(database)
-        shutil.move(short_dir / "own", database)
-        cluster.start()
-        with node.client(30.0) as client:
-            assert client.kv.get("key").value == b"value"

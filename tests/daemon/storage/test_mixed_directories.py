@@ -1,0 +1,122 @@
+"""A data directory that has the database of another one is refused, and both stay usable."""
+
+import shutil
+from contextlib import closing
+
+import pytest
+
+from raftd.storage import wal
+from raftd.storage.kvstore import LockedError
+from raftd.storage.rocksdb import RocksStore
+from tests.harness.ctl import raftctl
+from tests.harness.processes import running_cluster
+
+KV = ("--state-machine", "kv")
+MIXED = "two data directories were mixed"
+
+
+@pytest.fixture
+def cluster():
+    with running_cluster(1, *KV) as cluster:
+        put_and_kill(cluster[1], "value", 1)
+        yield cluster
+
+
+def put_and_kill(node, value, times):
+    with node.client(30.0) as client:
+        for _ in range(times):
+            client.kv.put("key", value)
+    node.kill()
+
+
+def assert_serves(cluster):
+    cluster.start()
+    with cluster[1].client(30.0) as client:
+        assert client.kv.get("key").value == b"value"
+
+
+def plan_for(cluster):
+    report, plan = cluster.folder / "report.json", cluster.folder / "plan.json"
+    raftctl("recover", "collect", "--data-dir", cluster[1].data_dir, "--out", report)
+    raftctl("recover", "plan", report, "--force", "--out", plan)
+    return plan
+
+
+def recovered(cluster, other):
+    """Its database has the same id in RocksDB, so the sync mark applies to both."""
+    shutil.copytree(cluster[1].data_dir, other)
+    raftctl("recover", "apply", plan_for(cluster), "--data-dir", other, "--yes", "--no-backup")
+
+
+def unrelated(cluster, other):
+    with running_cluster(1, *KV) as second:
+        put_and_kill(second[1], "foreign", 20)
+        shutil.copytree(second[1].data_dir, other)
+
+
+def bootstrapped_again(cluster, other):
+    """It has the same node id and cluster id."""
+    node = cluster[1]
+    kept = node.data_dir.rename(cluster.folder / "kept")
+    cluster.start()
+    put_and_kill(node, "foreign", 20)
+    node.data_dir.rename(other)
+    kept.rename(node.data_dir)
+
+
+def swap_databases(one, other):
+    aside = (one / "db").rename(one / "aside")
+    (other / "db").rename(one / "db")
+    aside.rename(other / "db")
+
+
+def guards_of(data_dir):
+    return [(data_dir / name).read_bytes() for name in ("synced", "bounds.json", "identity.json")]
+
+
+@pytest.mark.parametrize("make", [recovered, unrelated, bootstrapped_again])
+def test_a_start_refuses_a_foreign_database(cluster, make):
+    node, other = cluster[1], cluster.folder / "other"
+    make(cluster, other)
+    guards = guards_of(node.data_dir)
+    swap_databases(node.data_dir, other)
+    node.start()
+    assert node.wait() == 4
+    assert MIXED in node.last_lines()
+    assert guards_of(node.data_dir) == guards
+    swap_databases(node.data_dir, other)
+    raftctl("offline", "check", "--data-dir", other)
+    assert_serves(cluster)
+
+
+@pytest.mark.parametrize("make", [unrelated, bootstrapped_again])
+def test_a_repeated_recovery_refuses_a_foreign_database(cluster, make):
+    data_dir, other = cluster[1].data_dir, cluster.folder / "other"
+    make(cluster, other)
+    plan = plan_for(cluster)
+    shutil.copy(plan, data_dir / "recovering.json")  # As after an interruption.
+    guards = guards_of(data_dir)
+    swap_databases(data_dir, other)
+    refusal = raftctl("recover", "apply", plan, "--data-dir", data_dir, "--yes", expect=9)
+    assert MIXED in str(refusal)
+    assert guards_of(data_dir) == guards
+    swap_databases(data_dir, other)
+    raftctl("offline", "check", "--data-dir", other)
+    assert raftctl("recover", "apply", plan, "--data-dir", data_dir, "--yes")["resumed"]
+    assert_serves(cluster)
+
+
+def test_a_link_to_the_database_of_a_running_node_changes_nothing(cluster):
+    node, other = cluster[1], cluster.folder / "other"
+    assert_serves(cluster)
+    with node.client(30.0) as client:
+        client.kv.put("other key", "value")
+    shutil.copytree(node.data_dir, other, ignore=shutil.ignore_patterns("db"))
+    (other / "db").symlink_to(node.data_dir / "db")
+    file = wal.wal_files(node.data_dir / "db")[-1]
+    with file.open("ab") as stream:  # As in the middle of a write.
+        stream.write(file.read_bytes()[:10])
+    written = file.read_bytes()
+    with pytest.raises(LockedError), closing(RocksStore.open(other)):
+        pass
+    assert file.read_bytes().startswith(written)
