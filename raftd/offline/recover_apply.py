@@ -1,7 +1,7 @@
 """Applies a recovery plan to a survivor's store; `raftd.offline.recover` explains the steps."""
 
 import shutil
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -19,7 +19,7 @@ from raftd.storage.identity import (
     stored_identity,
 )
 from raftd.storage.incomplete import SIDE_INCOMPLETE
-from raftd.storage.kvstore import ColumnFamily, KeyValueStore, StoreWriteError
+from raftd.storage.kvstore import ColumnFamily, CorruptionError, KeyValueStore, StoreWriteError
 from raftd.storage.log_check import check_log
 from raftd.storage.log_store import SIDE_RECOVERING, LogStore
 from raftd.storage.records import encode_addresses
@@ -135,22 +135,33 @@ def check_interrupted(kv: KeyValueStore, marker: bytes, plan: Plan) -> None:
             f" the database is that of node {found.node_id} of cluster {cluster}; two data"
             " directories were mixed; put the right files back"
         )
-    if (file_data := kv.side_read(SIDE_IDENTITY)) is not None:
+    with suppress(CorruptionError):  # A missing or damaged file is written anew.
+        file_data = kv.side_read(SIDE_IDENTITY) or b""
         require_created_together(Identity.decode(file_data, "identity.json"), found)
+    is_unwritten = cluster == plan.old_cluster_id
+    if is_unwritten and not _is_as_collected(LogStore.open_for_recovery(kv, found), plan):
+        raise IdentityError(
+            "the database is an earlier or later copy of the one on which the recovery was begun;"
+            " two data directories were mixed; put the right files back"
+        )
+
+
+def _is_as_collected(store: LogStore, plan: Plan) -> bool:
+    last, applied = store.last_index(), store.applied
+    state = (last, store.term(last), applied.index, applied.digest.hex())
+    return state == (plan.last_index, plan.last_term, plan.applied, plan.digest)
 
 
 def check_store(store: LogStore, plan: Plan) -> None:
     """Raise RecoveryRefused if the store has changed since the plan's report was collected."""
-    identity, applied = store.identity, store.applied
-    last = store.last_index()
+    identity, last = store.identity, store.last_index()
     found = (identity.node_id, identity.cluster_id.hex())
     if found != (plan.node_id, plan.old_cluster_id):
         raise RecoveryRefused(
             f"the plan is for node {plan.node_id} of cluster {plan.old_cluster_id}, this is node"
             f" {found[0]} of cluster {found[1]}"
         )
-    state = (last, store.term(last), applied.index, applied.digest.hex())
-    if state != (plan.last_index, plan.last_term, plan.applied, plan.digest):
+    if not _is_as_collected(store, plan):
         raise RecoveryRefused(
             f"the data has changed since it was collected: its log ends at entry {last} of term"
             f" {store.term(last)}, the report says {plan.last_index} of term {plan.last_term};"

@@ -32,6 +32,7 @@ class DirectoryLock:
     def __init__(self, data_dir: Path) -> None:
         """Take the lock; LockedError if another process has it."""
         path = data_dir / LOCK_FILE
+        self._db_fd = -1
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
         share_with_group(data_dir, LOCK_FILE)
         try:
@@ -49,17 +50,37 @@ class DirectoryLock:
             os.ftruncate(self._fd, 0)
             os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
 
+    def add_database(self, data_dir: Path) -> None:
+        """Lock the folder ``db`` too, which another directory may reach by a link or a mount.
+
+        RocksDB's lock comes too late: by then, the write that a running node is making would have
+        been dropped as a torn tail. Nor does it keep out a second node of the same process.
+        """
+        self._db_fd = os.open(data_dir / DB_DIR, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            fcntl.flock(self._db_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise LockedError(str(data_dir / DB_DIR), None) from None
+        except OSError:
+            pass  # Not every file system can lock a folder.
+
     def release(self) -> None:
         """Release the lock. The file stays, because deleting it could admit two holders."""
         if self._fd >= 0:
             with contextlib.suppress(OSError):
                 os.ftruncate(self._fd, 0)
             # Unlock explicitly: a child that was just forked may still share the descriptor.
+            if self._db_fd >= 0:
+                with contextlib.suppress(OSError):
+                    fcntl.flock(self._db_fd, fcntl.LOCK_UN)
             fcntl.flock(self._fd, fcntl.LOCK_UN)
             self._close()
 
     def _close(self) -> None:
         _HELD.discard(self)
+        if self._db_fd >= 0:
+            os.close(self._db_fd)
+            self._db_fd = -1
         fd, self._fd = self._fd, -1
         os.close(fd)
 

@@ -42,7 +42,6 @@ from raftd.storage.data_dir import (
     exists,
     io_errors,
     is_initialized,
-    is_open,
     read_file,
     refuse_linked_db,
     require_link_targets,
@@ -57,7 +56,6 @@ from raftd.storage.kvstore import (
     ColumnFamily,
     CorruptionError,
     DataDirError,
-    LockedError,
     Position,
     StoreClosed,
     StoreReadError,
@@ -237,6 +235,7 @@ class RocksStore:
             with contextlib.suppress(FileNotFoundError):
                 shutil.rmtree(path / DB_DIR)
             (path / DB_DIR).mkdir(mode=0o700)
+            lock.add_database(path)
             return cls(path, lock, create=True)
 
     @classmethod
@@ -254,10 +253,7 @@ class RocksStore:
         path = Path(data_dir)
         with _locked(path) as lock:
             cls.require_database(path)
-            # Through a link or a mount, a node of another directory may have this database. The
-            # write that it is making would be dropped as a torn tail, before RocksDB objects.
-            if is_open(path):
-                raise LockedError(str(path / DB_DIR), None)
+            lock.add_database(path)
             refuse_damaged(path)
             sync_parents(path)
             return cls(path, lock, verdict=_sound_verdict(path))

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from raftd.storage import wal
+from raftd.storage.data_dir import LOCK_FILE
 from raftd.storage.kvstore import LockedError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
@@ -64,6 +65,16 @@ def bootstrapped_again(cluster, other):
     kept.rename(node.data_dir)
 
 
+def run_further(cluster, other):
+    """It is a later copy of the node's own."""
+    node = cluster[1]
+    kept = shutil.copytree(node.data_dir, cluster.folder / "kept")
+    cluster.start()
+    put_and_kill(node, "later", 20)
+    node.data_dir.rename(other)
+    kept.rename(node.data_dir)
+
+
 def swap_databases(one, other):
     aside = (one / "db").rename(one / "aside")
     (other / "db").rename(one / "db")
@@ -89,7 +100,7 @@ def test_a_start_refuses_a_foreign_database(cluster, make):
     assert_serves(cluster)
 
 
-@pytest.mark.parametrize("make", [unrelated, bootstrapped_again])
+@pytest.mark.parametrize("make", [unrelated, bootstrapped_again, run_further])
 def test_a_repeated_recovery_refuses_a_foreign_database(cluster, make):
     data_dir, other = cluster[1].data_dir, cluster.folder / "other"
     make(cluster, other)
@@ -120,3 +131,29 @@ def test_a_link_to_the_database_of_a_running_node_changes_nothing(cluster):
     with pytest.raises(LockedError), closing(RocksStore.open(other)):
         pass
     assert file.read_bytes().startswith(written)
+
+
+def test_a_repeated_recovery_replaces_a_damaged_identity_file(cluster):
+    data_dir, plan = cluster[1].data_dir, plan_for(cluster)
+    shutil.copy(plan, data_dir / "recovering.json")
+    (data_dir / "identity.json").write_text("{")
+    assert raftctl("recover", "apply", plan, "--data-dir", data_dir, "--yes")["resumed"]
+    assert_serves(cluster)
+
+
+@pytest.mark.parametrize("way", ["link", "deleted lock"])
+def test_a_second_store_of_the_same_process_is_refused(cluster, way):
+    node = cluster[1]
+    with closing(RocksStore.open(node.data_dir)):
+        if way == "link":
+            second = cluster.folder / "other"
+            shutil.copytree(node.data_dir, second, ignore=shutil.ignore_patterns("db"))
+            (second / "db").symlink_to(node.data_dir / "db")
+        else:
+            second = node.data_dir
+            (second / LOCK_FILE).unlink()
+        with pytest.raises(LockedError), closing(RocksStore.open(second)):
+            pass
+        node.start()
+        assert node.wait() == 75
+    assert_serves(cluster)
