@@ -25,8 +25,14 @@ from raftd.snapshot.preload import preloaded
 from raftd.state_machine.interface import StateMachine
 from raftd.state_machine.registry import create
 from raftd.storage.data_dir import close_to_group, io_errors, is_initialized
-from raftd.storage.identity import Identity, check_token, expect
-from raftd.storage.log_store import FIRST_APPLIED, SIDE_INITIALIZING, LogStore
+from raftd.storage.identity import Identity, IdentityError, check_token, expect
+from raftd.storage.log_store import (
+    FIRST_APPLIED,
+    SIDE_INITIALIZING,
+    SIDE_RECOVERING,
+    UNFINISHED_RECOVERY,
+    LogStore,
+)
 from raftd.storage.refused import forget_refusal, is_left_over, is_unused
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.timeline import TimelineState, save_timeline
@@ -131,6 +137,8 @@ def _check_migration(
     config: DaemonConfig, machine_named: Callable[[str], StateMachine], old: LogStore
 ) -> None:
     """Refuse a start that would fail, while the earlier release can still open its data."""
+    if old.kv.side_read(SIDE_RECOVERING) is not None:
+        raise IdentityError(UNFINISHED_RECOVERY)
     if config.max_cluster_version == 1:
         raise StartRefused(
             "this is data of release 0.1a, which can only be migrated to cluster version 2;"

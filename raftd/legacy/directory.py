@@ -27,6 +27,7 @@ from raftd.storage.data_dir import DB_DIR, DirectoryLock, bytes_in, check_data_d
 from raftd.storage.identity import SIDE_IDENTITY, Identity, refuse_later_format, stored_identity
 from raftd.storage.kvstore import (
     ColumnFamily,
+    CorruptionError,
     DataDirError,
     KeyValueStore,
     StoreReadError,
@@ -171,7 +172,12 @@ def _migrate(kv: RocksStore, check: Check) -> Generator[Progress, None, None]:
     directory = kv.data_dir
     with closing(kv):
         source = _EarlierStore(kv)
-        side = Identity.decode(kv.side_read(SIDE_IDENTITY) or b"", _IDENTITY_FILE)
+        try:
+            side = Identity.decode(kv.side_read(SIDE_IDENTITY) or b"", _IDENTITY_FILE)
+        except CorruptionError:
+            if kv.side_read(SIDE_RECOVERING) is None:
+                raise
+            side = stored_identity(kv)  # The recovery writes the file anew.
         if kv.side_read(SIDE_RECOVERING) is None:
             store = LogStore.open(cast(KeyValueStore, source), read_only=True)
         else:

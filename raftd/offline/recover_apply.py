@@ -138,8 +138,15 @@ def check_interrupted(kv: KeyValueStore, marker: bytes, plan: Plan) -> None:
     with suppress(CorruptionError):  # A missing or damaged file is written anew.
         file_data = kv.side_read(SIDE_IDENTITY) or b""
         require_created_together(Identity.decode(file_data, "identity.json"), found)
-    is_unwritten = cluster == plan.old_cluster_id
-    if is_unwritten and not _is_as_collected(LogStore.open_for_recovery(kv, found), plan):
+    store = LogStore.open_for_recovery(kv, found)
+    if cluster == plan.old_cluster_id:
+        fits = _is_as_collected(store, plan)
+    else:  # A recovery adds one entry, or, in an earlier release, leaves an empty log.
+        timeline = load_timeline(kv)
+        has_begun = timeline is not None and timeline.begun and timeline.origin == cluster
+        end = max(plan.last_index + 1, store.first_index() - 1)
+        fits = not has_begun and store.last_index() <= end
+    if not fits:
         raise IdentityError(
             "the database is an earlier or later copy of the one on which the recovery was begun;"
             " two data directories were mixed; put the right files back"

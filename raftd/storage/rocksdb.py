@@ -42,6 +42,7 @@ from raftd.storage.data_dir import (
     exists,
     io_errors,
     is_initialized,
+    is_open,
     read_file,
     refuse_linked_db,
     require_link_targets,
@@ -56,6 +57,7 @@ from raftd.storage.kvstore import (
     ColumnFamily,
     CorruptionError,
     DataDirError,
+    LockedError,
     Position,
     StoreClosed,
     StoreReadError,
@@ -623,6 +625,9 @@ def _sound_verdict(data_dir: Path) -> Verdict:
 def _prepare_opening(data_dir: Path, verdict: Verdict | None) -> None:
     """Make the changes that must be durable before RocksDB opens the database for writing."""
     if verdict is not None:
+        # The folder's lock misses hard links, earlier releases, and file systems without it.
+        if verdict.cuts() and is_open(data_dir):
+            raise LockedError(str(data_dir / DB_DIR), None)
         # The mark first: after the drop, nothing shows that there was a tail.
         if verdict.tail is not None and not verdict.tail.never_synced:
             write_file(data_dir, SIDE_INCOMPLETE, TERM_UNKNOWN)

@@ -113,6 +113,18 @@ def test_a_recovery_that_the_old_release_began_is_finished(cluster, written):
     assert_goes_on(cluster, written[2])
 
 
+def test_only_apply_migrates_an_unfinished_recovery(cluster):
+    node, path = cluster[1], plan(cluster)
+    shutil.copy(path, node.data_dir / "recovering.json")
+    node.start()
+    assert node.wait() == 4
+    assert "a recovery was begun" in node.last_lines()
+    assert is_earlier(node.data_dir)
+    (node.data_dir / "identity.json").write_text("{")
+    assert raftctl("recover", "apply", path, "--data-dir", node.data_dir, "--yes")["resumed"]
+    raftctl("recover", "verify", "--data-dir", node.data_dir)
+
+
 def restore(cluster, backup):
     node = cluster[1]
     shutil.rmtree(node.data_dir)

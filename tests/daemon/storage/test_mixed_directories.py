@@ -1,5 +1,6 @@
 """A data directory that has the database of another one is refused, and both stay usable."""
 
+import os
 import shutil
 from contextlib import closing
 
@@ -117,13 +118,17 @@ def test_a_repeated_recovery_refuses_a_foreign_database(cluster, make):
     assert_serves(cluster)
 
 
-def test_a_link_to_the_database_of_a_running_node_changes_nothing(cluster):
+@pytest.mark.parametrize("link", ["symbolic", "hard"])
+def test_a_link_to_the_database_of_a_running_node_changes_nothing(cluster, link):
     node, other = cluster[1], cluster.folder / "other"
     assert_serves(cluster)
     with node.client(30.0) as client:
         client.kv.put("other key", "value")
     shutil.copytree(node.data_dir, other, ignore=shutil.ignore_patterns("db"))
-    (other / "db").symlink_to(node.data_dir / "db")
+    if link == "symbolic":
+        (other / "db").symlink_to(node.data_dir / "db")
+    else:
+        shutil.copytree(node.data_dir / "db", other / "db", copy_function=os.link)
     file = wal.wal_files(node.data_dir / "db")[-1]
     with file.open("ab") as stream:  # As in the middle of a write.
         stream.write(file.read_bytes()[:10])
@@ -156,4 +161,18 @@ def test_a_second_store_of_the_same_process_is_refused(cluster, way):
             pass
         node.start()
         assert node.wait() == 75
+    assert_serves(cluster)
+
+
+def test_a_repeated_recovery_refuses_a_copy_that_was_recovered_and_has_run(cluster):
+    node, plan = cluster[1], plan_for(cluster)
+    apply = "recover", "apply", plan, "--yes", "--no-backup", "--data-dir"
+    interrupted = shutil.copytree(node.data_dir, cluster.folder / "interrupted")
+    shutil.copy(plan, interrupted / "recovering.json")
+    raftctl(*apply, node.data_dir)
+    cluster.start()
+    put_and_kill(node, "value", 1)
+    swap_databases(interrupted, node.data_dir)
+    assert MIXED in str(raftctl(*apply, interrupted, expect=9))
+    swap_databases(interrupted, node.data_dir)
     assert_serves(cluster)
