@@ -23,8 +23,21 @@ from raftd.legacy.replay import mark
 from raftd.legacy.state import CLOCK_MARK, CLUSTER_VERSION, InheritedState, upgraded
 from raftd.storage import keys
 from raftd.storage.bounds import SIDE_BOUNDS, Bounds, save_bounds
-from raftd.storage.data_dir import DB_DIR, DirectoryLock, bytes_in, check_data_dir
-from raftd.storage.identity import SIDE_IDENTITY, Identity, refuse_later_format, stored_identity
+from raftd.storage.data_dir import (
+    DB_DIR,
+    MIGRATION_DIR,
+    REPLACED_DB,
+    DirectoryLock,
+    bytes_in,
+    check_data_dir,
+)
+from raftd.storage.identity import (
+    SIDE_IDENTITY,
+    Identity,
+    IdentityError,
+    refuse_later_format,
+    stored_identity,
+)
 from raftd.storage.kvstore import (
     ColumnFamily,
     CorruptionError,
@@ -40,8 +53,6 @@ from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftd.telemetry.logger import Log
 from raftwire._folders import sync_dir
 
-MIGRATION_DIR: Final = "db.migration"
-
 _REPORT_SECONDS: Final = 2.0
 _IDENTITY_FILE: Final = f"{SIDE_IDENTITY}.json"
 _META: Final = ColumnFamily.META
@@ -55,6 +66,7 @@ def prepare(directory: Path) -> None:
 
     Raises:
         LaterFormat: A later release wrote it. Nothing was touched.
+        IdentityError: See `is_being_moved`.
         LockedError: A migration must be finished, but another process uses the directory.
     """
     identity = _read(directory / _IDENTITY_FILE)
@@ -74,8 +86,25 @@ def prepare(directory: Path) -> None:
 
 
 def is_being_moved(directory: Path) -> bool:
-    """Return whether the files of a committed migration have yet to be moved into place."""
-    return (directory / MIGRATION_DIR).exists() and _is_committed(directory)
+    """Return whether the files of a committed migration have yet to be moved into place.
+
+    Raises:
+        IdentityError: The move has begun, but the identity files no longer show the commit.
+    """
+    folder = directory / MIGRATION_DIR
+    if not folder.exists():
+        return False
+    if _is_committed(directory):
+        return True
+    has_both = all(map(os.path.exists, (directory / REPLACED_DB, folder / DB_DIR)))
+    if has_both and not os.path.exists(directory / DB_DIR):
+        raise IdentityError(
+            f"a migration was interrupted while the database was in {folder}, and cannot be"
+            f" finished because {folder / _IDENTITY_FILE} and {directory / _IDENTITY_FILE} are no"
+            " longer equal, or cannot be read; replace the missing or damaged one with a copy of"
+            " the other, then try again"
+        )
+    return False
 
 
 async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
@@ -172,16 +201,17 @@ def _migrate(kv: RocksStore, check: Check) -> Generator[Progress, None, None]:
     directory = kv.data_dir
     with closing(kv):
         source = _EarlierStore(kv)
+        is_recovering = kv.side_read(SIDE_RECOVERING) is not None
         try:
             side = Identity.decode(kv.side_read(SIDE_IDENTITY) or b"", _IDENTITY_FILE)
         except CorruptionError:
-            if kv.side_read(SIDE_RECOVERING) is None:
+            if not is_recovering:
                 raise
             side = stored_identity(kv)  # The recovery writes the file anew.
-        if kv.side_read(SIDE_RECOVERING) is None:
-            store = LogStore.open(cast(KeyValueStore, source), read_only=True)
-        else:
+        if is_recovering:
             store = LogStore.open_for_recovery(cast(KeyValueStore, source), side)
+        else:
+            store = LogStore.open(cast(KeyValueStore, source), read_only=True)
         check(store)
         if (directory / DB_DIR).is_symlink() or (directory / DB_DIR).is_mount():
             raise DataDirError(
@@ -260,7 +290,8 @@ def _discard(directory: Path) -> None:
     check_data_dir(directory)
     lock = DirectoryLock(directory)
     try:
-        if not _is_committed(directory):
+        # Without the old database, the copy is all that is left.
+        if not _is_committed(directory) and os.path.exists(directory / DB_DIR / "CURRENT"):
             shutil.rmtree(directory / MIGRATION_DIR, ignore_errors=True)
     finally:
         lock.release()
@@ -274,12 +305,12 @@ def _is_committed(directory: Path) -> bool:
 
 def _complete(directory: Path) -> None:
     """Move the converted files into place and delete the old ones. Safe to repeat."""
-    folder = directory / MIGRATION_DIR
+    folder, replaced = directory / MIGRATION_DIR, directory / REPLACED_DB
     if not _is_committed(directory):
         return  # Another process has already finished it.
     moves = [(folder / name, directory / name) for name in (f"{SIDE_BOUNDS}.json", SYNC_MARK_FILE)]
     if (folder / DB_DIR).exists():
-        moves += [(directory / DB_DIR, folder / "replaced"), (folder / DB_DIR, directory / DB_DIR)]
+        moves += [(directory / DB_DIR, replaced), (folder / DB_DIR, directory / DB_DIR)]
     for source, target in moves:
         if source.exists():
             os.replace(source, target)
@@ -287,7 +318,7 @@ def _complete(directory: Path) -> None:
             sync_dir(directory)
             hit("migrate.moved")
     # Delete the old database first: without the folder's identity file, this would not rerun.
-    shutil.rmtree(folder / "replaced", ignore_errors=True)
+    shutil.rmtree(replaced, ignore_errors=True)
     hit("migrate.removed")
     shutil.rmtree(folder)
     sync_dir(directory)

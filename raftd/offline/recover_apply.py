@@ -7,11 +7,13 @@ from pathlib import Path
 
 from raft.eraftpb import ConfState, Entry, HardState
 from raftd.offline.recover import Plan, RecoveryRefused, recovered
+from raftd.state_machine.interface import POSITIONS_SKIPPED
 from raftd.storage import keys
 from raftd.storage.bounds import SIDE_BOUNDS, Bounds, save_bounds
 from raftd.storage.data_dir import DB_DIR, write_file
 from raftd.storage.growth import SIDE_GROWTH
 from raftd.storage.identity import (
+    MIXED,
     SIDE_IDENTITY,
     Identity,
     IdentityError,
@@ -48,9 +50,9 @@ def apply(kv: KeyValueStore, plan: Plan, backup: str = "") -> Applied:
     """
     marker = kv.side_read(SIDE_RECOVERING)
     if marker is not None:
-        check_interrupted(kv, marker, plan)
         new = _new_identity(kv, plan)
         store = LogStore.open_for_recovery(kv, new)
+        check_interrupted(store, marker, plan)
     elif recovered(kv) == plan:
         timeline = load_timeline(kv)
         if timeline is None or timeline.begun:
@@ -120,36 +122,35 @@ def _copy_data_dir(kv: KeyValueStore, target: Path) -> None:
         ) from error
 
 
-def check_interrupted(kv: KeyValueStore, marker: bytes, plan: Plan) -> None:
+def check_interrupted(store: LogStore, marker: bytes, plan: Plan) -> None:
     """Raise unless ``marker``, the contents of recovering.json, and the database fit the plan."""
     if Plan.decode(marker, "recovering.json") != plan:
         raise RecoveryRefused(
             "a recovery by another plan was begun here and not finished; finish that one, or"
             " move this directory away and put its copy, *.before-recovery, in its place"
         )
+    kv = store.kv
     found = stored_identity(kv)
     cluster = found.cluster_id.hex()
     if found.node_id != plan.node_id or cluster not in (plan.old_cluster_id, plan.new_cluster_id):
         raise IdentityError(
             f"the recovery was begun on node {plan.node_id} of cluster {plan.old_cluster_id}, but"
-            f" the database is that of node {found.node_id} of cluster {cluster}; two data"
-            " directories were mixed; put the right files back"
+            f" the database is that of node {found.node_id} of cluster {cluster}; {MIXED}"
         )
     with suppress(CorruptionError):  # A missing or damaged file is written anew.
         file_data = kv.side_read(SIDE_IDENTITY) or b""
         require_created_together(Identity.decode(file_data, "identity.json"), found)
-    store = LogStore.open_for_recovery(kv, found)
     if cluster == plan.old_cluster_id:
         fits = _is_as_collected(store, plan)
-    else:  # A recovery adds one entry, or, in an earlier release, leaves an empty log.
+    else:
         timeline = load_timeline(kv)
         has_begun = timeline is not None and timeline.begun and timeline.origin == cluster
-        end = max(plan.last_index + 1, store.first_index() - 1)
-        fits = not has_begun and store.last_index() <= end
+        # A recovery adds one entry. That of 0.1a added none, and that of 0.1b skipped indexes.
+        fits = not has_begun and store.last_index() - plan.last_index in (0, 1, POSITIONS_SKIPPED)
     if not fits:
         raise IdentityError(
             "the database is an earlier or later copy of the one on which the recovery was begun;"
-            " two data directories were mixed; put the right files back"
+            f" {MIXED}"
         )
 
 

@@ -79,7 +79,7 @@ def apply(arguments: Arguments) -> Result:
         if (marker := store.kv.side_read(SIDE_RECOVERING)) is None:
             recover_apply.check_store(store, plan)
         else:
-            recover_apply.check_interrupted(store.kv, marker, plan)
+            recover_apply.check_interrupted(store, marker, plan)
 
     kv = open_store_blocking(path, check_before_migration, conversion_progress())
     try:

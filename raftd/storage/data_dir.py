@@ -20,6 +20,9 @@ DB_DIR: Final = "db"
 LOCK_FILE: Final = "LOCK"
 INITIALIZING: Final = "initializing"
 """Side file that exists from the creation of a database until its first contents are durable."""
+MIGRATION_DIR: Final = "db.migration"
+REPLACED_DB: Final = f"{MIGRATION_DIR}/replaced"
+"""Where a migration puts the old database, just before the converted one takes its place."""
 _NO_LINKED_DB: Final = "a new database cannot be created behind a link, so remove it for a new node"
 
 
@@ -33,6 +36,7 @@ class DirectoryLock:
         """Take the lock; LockedError if another process has it."""
         path = data_dir / LOCK_FILE
         self._db_fd = -1
+        self._db_lock_file: Path | None = None
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
         share_with_group(data_dir, LOCK_FILE)
         try:
@@ -44,7 +48,7 @@ class DirectoryLock:
                 raise
             pid = int(holder) if holder.isdigit() else None
             raise LockedError(str(data_dir), pid) from None
-        _HELD.add(self)
+        _HELD[id(self)] = self
         # The pid is only for error messages. On a full disk the lock must work without it.
         with contextlib.suppress(OSError):
             os.ftruncate(self._fd, 0)
@@ -56,6 +60,9 @@ class DirectoryLock:
         RocksDB's lock comes too late: by then, the write that a running node is making would have
         been dropped as a torn tail. Nor does it keep out a second node of the same process.
         """
+        self._db_lock_file = (data_dir / DB_DIR / LOCK_FILE).absolute()
+        if any(self._shares_database(other) for other in _held() if other is not self):
+            raise LockedError(str(data_dir / DB_DIR), None)
         self._db_fd = os.open(data_dir / DB_DIR, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             fcntl.flock(self._db_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -63,6 +70,15 @@ class DirectoryLock:
             raise LockedError(str(data_dir / DB_DIR), None) from None
         except OSError:
             pass  # Not every file system can lock a folder.
+
+    def _shares_database(self, other: "DirectoryLock") -> bool:
+        """Compare RocksDB's lock files without opening them, which would release this process's."""
+        if self._db_lock_file is None or other._db_lock_file is None:
+            return False
+        try:
+            return self._db_lock_file.samefile(other._db_lock_file)
+        except OSError:
+            return False
 
     def release(self) -> None:
         """Release the lock. The file stays, because deleting it could admit two holders."""
@@ -77,7 +93,7 @@ class DirectoryLock:
             self._close()
 
     def _close(self) -> None:
-        _HELD.discard(self)
+        _HELD.pop(id(self), None)
         if self._db_fd >= 0:
             os.close(self._db_fd)
             self._db_fd = -1
@@ -85,12 +101,17 @@ class DirectoryLock:
         os.close(fd)
 
 
-_HELD: Final[weakref.WeakSet[DirectoryLock]] = weakref.WeakSet()
+_HELD: Final[weakref.WeakValueDictionary[int, DirectoryLock]] = weakref.WeakValueDictionary()
+
+
+def _held() -> list[DirectoryLock]:
+    """Return this process's locks. Unlike iterating, this is safe while other threads take some."""
+    return [lock for reference in _HELD.valuerefs() if (lock := reference()) is not None]
 
 
 def forget_locks() -> None:
     """Close the locks in a forked child, which would otherwise hold them after its parent ends."""
-    for lock in list(_HELD):
+    for lock in _held():
         lock._close()
 
 
@@ -247,7 +268,7 @@ def is_initialized(data_dir: Path) -> bool:
     """
     if exists(data_dir / f"{INITIALIZING}.json"):
         return False
-    return exists(data_dir / "identity.json") or exists(data_dir / DB_DIR)
+    return any(exists(data_dir / name) for name in ("identity.json", DB_DIR, REPLACED_DB))
 
 
 def is_open(data_dir: Path) -> bool:

@@ -20,6 +20,8 @@ FORMAT: Final = 4
 version needs, so a node can be rolled back to an earlier release until that version is raised.
 """
 
+MIXED: Final = "two data directories were mixed; put the right files back"
+
 
 class IdentityError(Exception):
     """The node must not start on this store. Raised before anything is changed."""
@@ -137,13 +139,12 @@ def load_identity(kv: KeyValueStore) -> Identity:
     if stored.cluster_id != identity.cluster_id:
         raise IdentityError(
             f"identity.json names cluster {identity.cluster_id.hex()}, the database beside it"
-            f" cluster {stored.cluster_id.hex()}; two data directories were mixed; put the right"
-            " files back"
+            f" cluster {stored.cluster_id.hex()}; {MIXED}"
         )
     if stored.node_id != identity.node_id:
         raise IdentityError(
             f"identity.json names node {identity.node_id}, the database beside it node"
-            f" {stored.node_id}; two data directories were mixed; put the right files back"
+            f" {stored.node_id}; {MIXED}"
         )
     require_created_together(identity, stored)
     return stored
@@ -156,8 +157,7 @@ def require_created_together(in_file: Identity, stored: Identity) -> None:
     """
     if (in_file.created_ms, in_file.state_machine) != (stored.created_ms, stored.state_machine):
         raise IdentityError(
-            "identity.json and the database beside it were not created together; two data"
-            " directories were mixed; put the right files back"
+            f"identity.json and the database beside it were not created together; {MIXED}"
         )
 
 

@@ -626,7 +626,7 @@ def _prepare_opening(data_dir: Path, verdict: Verdict | None) -> None:
     """Make the changes that must be durable before RocksDB opens the database for writing."""
     if verdict is not None:
         # The folder's lock misses hard links, earlier releases, and file systems without it.
-        if verdict.cuts() and is_open(data_dir):
+        if verdict.truncations() and is_open(data_dir):
             raise LockedError(str(data_dir / DB_DIR), None)
         # The mark first: after the drop, nothing shows that there was a tail.
         if verdict.tail is not None and not verdict.tail.never_synced:

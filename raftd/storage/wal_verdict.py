@@ -4,7 +4,6 @@ RocksDB replays the files that it finds, so it does not notice that one is gone 
 The manifest and the files beside the database tell where the WAL must begin and how far it must go.
 """
 
-import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -16,6 +15,7 @@ from raftd.storage.kvstore import CorruptionError, Position
 from raftd.storage.last_opening import SIDE_OPENED, Opening, last_opening
 from raftd.storage.manifest import Manifest, file_of
 from raftd.storage.sync_mark import SYNC_MARK_FILE, read_sync_mark
+from raftd.storage.truncation import is_shared, truncate
 
 EVIDENCE: Final = (f"{SIDE_BOUNDS}.json", f"{SIDE_OPENED}.json", SYNC_MARK_FILE)
 """The files beside the database that `Expected.read` reads."""
@@ -85,12 +85,18 @@ class Verdict:
             cuts[file_of(self.db_path, self.manifest.number)] = self.manifest.torn_at
         return cuts
 
+    def truncations(self) -> dict[Path, int]:
+        """Return the `cuts`, and the newest file with its size if another name shares it.
+
+        RocksDB's opening truncates that file to the size that it has seen, so it needs its own.
+        """
+        newest = wal.live_files(self.db_path, self.manifest)[-1:]
+        return {file: file.stat().st_size for file in newest if is_shared(file)} | self.cuts()
+
     def drop_torn_ends(self) -> None:
-        """Truncate the files, durably."""
-        for file, size in self.cuts().items():
-            with open(file, "r+b") as stream:
-                stream.truncate(size)
-                os.fsync(stream.fileno())
+        """Make the `truncations`, durably."""
+        for file, size in self.truncations().items():
+            truncate(file, size)
 
     def require_sound(self) -> None:
         """Raise CorruptionError or IdentityError unless the only defects are torn ends."""

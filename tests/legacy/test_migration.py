@@ -18,9 +18,11 @@ from raftd import failpoints
 from raftd.bootstrap import cluster_id_of
 from raftd.cli import main
 from raftd.legacy import directory
+from raftd.storage.data_dir import MIGRATION_DIR
 from raftd.storage.identity import LaterFormat, check_token
-from raftd.storage.kvstore import ColumnFamily, CorruptionError
+from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError
 from raftd.storage.rocksdb import RocksStore
+from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster, environment, wait_for
 from tests.legacy.machines import Tally
 from tests.legacy.old_data import (
@@ -109,7 +111,7 @@ def test_a_migration_survives_a_kill_at_each_step(lone):
                 assert "another --cluster-token" in ran.output, place
         cluster.start()
         assert_serves(node, lone[1])
-        assert not (node.data_dir / directory.MIGRATION_DIR).exists()
+        assert not (node.data_dir / MIGRATION_DIR).exists()
 
 
 @pytest.mark.long
@@ -148,7 +150,7 @@ def test_a_full_disk_leaves_the_old_data(lone, old_source):
                 node.start()
                 assert node.wait() != 0
                 assert "damaged" not in node.last_lines(3)
-                assert not (node.data_dir / directory.MIGRATION_DIR).exists()
+                assert not (node.data_dir / MIGRATION_DIR).exists()
             assert "it is unchanged; the converted copy needs about" in node.last_lines(3)
             assert mount("remount", "size=500m")
             assert old_release_opens(old_source, node.data_dir)
@@ -188,7 +190,50 @@ def test_damaged_old_data_is_not_migrated(lone, tmp_path):
     with pytest.raises(CorruptionError, match="value of revision 2 is missing"):
         directory.open_store_blocking(data_dir, lambda _: None, lambda _: None)
     assert is_earlier(data_dir)
-    assert not (data_dir / directory.MIGRATION_DIR).exists()
+    assert not (data_dir / MIGRATION_DIR).exists()
+
+
+@pytest.mark.parametrize(
+    ("file", "contents"),
+    [("identity.json", "{"), ("identity.json", None), ("db.migration/identity.json", None)],
+)
+def test_a_lost_identity_file_between_the_two_moves_costs_no_database(lone, file, contents):
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, "migrate.moved:3")
+        lost = node.data_dir / file
+        identity = lost.read_bytes()
+        lost.unlink()
+        if contents is not None:
+            lost.write_text(contents)
+        before = files(node.data_dir / "db.migration")
+        advice = "replace the missing or damaged one"
+        node.start()
+        assert node.wait() == 4
+        assert advice in node.last_lines()
+        (node.data_dir / "LOCK").write_text("")
+        node.start("--check-config")
+        assert node.wait() != 0
+        assert advice in node.last_lines(2)
+        assert advice in str(raftctl("offline", "check", "--data-dir", node.data_dir, expect=9))
+        with pytest.raises(DataDirError, match="holds a store already"):
+            RocksStore.create(node.data_dir)
+        assert files(node.data_dir / "db.migration") == before
+        lost.write_bytes(identity)
+        cluster.start()
+        assert_serves(node, lone[1])
+
+
+def test_a_converted_copy_is_kept_if_the_old_database_is_gone(lone):
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, "migrate.built")
+        shutil.rmtree(node.data_dir / "db")
+        node.start()
+        assert node.wait() == 9
+        assert (node.data_dir / "db.migration/db/CURRENT").exists()
 
 
 @pytest.mark.long
@@ -206,7 +251,7 @@ def test_the_remains_of_a_migration_do_not_replace_other_data(lone):
             node.kill()
             cluster.start()
             assert [pair.key for pair in client.kv.range()] == [b"new"]
-        assert not (node.data_dir / directory.MIGRATION_DIR).exists()
+        assert not (node.data_dir / MIGRATION_DIR).exists()
 
 
 def test_a_later_format_is_refused_untouched():
@@ -232,7 +277,7 @@ def test_an_embedded_node_migrates_its_own_machine_and_can_be_cancelled(old_sour
 
     async def main():
         starting = asyncio.create_task(node().start())
-        while not (tmp_path / "1" / directory.MIGRATION_DIR).exists():
+        while not (tmp_path / "1" / MIGRATION_DIR).exists():
             assert not starting.done()
             await asyncio.sleep(0)
         starting.cancel()

@@ -1,7 +1,11 @@
 """A data directory that has the database of another one is refused, and both stay usable."""
 
+import errno
+import fcntl
 import os
 import shutil
+import stat
+import subprocess
 from contextlib import closing
 
 import pytest
@@ -11,7 +15,9 @@ from raftd.storage.data_dir import LOCK_FILE
 from raftd.storage.kvstore import LockedError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
-from tests.harness.processes import running_cluster
+from tests.harness.processes import Cluster, running_cluster, wait_for
+from tests.releases import FIRST, SECOND
+from tests.releases.build import build, clean_environment
 
 KV = ("--state-machine", "kv")
 MIXED = "two data directories were mixed"
@@ -138,6 +144,41 @@ def test_a_link_to_the_database_of_a_running_node_changes_nothing(cluster, link)
     assert file.read_bytes().startswith(written)
 
 
+@pytest.mark.parametrize("is_torn", [True, False])
+@pytest.mark.parametrize("link", [os.link, os.symlink])
+def test_a_copy_made_of_links_leaves_the_wal_of_a_running_node_alone(cluster, link, is_torn):
+    """RocksDB itself truncates the newest file, to the size that it saw a moment before."""
+    node, other = cluster[1], cluster.folder / "other"
+    assert_serves(cluster)
+    with node.client(30.0) as client:
+        client.kv.put("other key", "value")
+    shutil.copytree(node.data_dir, other, ignore=shutil.ignore_patterns("db"))
+    shutil.copytree(node.data_dir / "db", other / "db", copy_function=link)
+    (other / "db/LOCK").unlink()
+    file = wal.wal_files(node.data_dir / "db")[-1]
+    with file.open("ab") as stream:
+        stream.write(file.read_bytes()[:10] if is_torn else b"")
+    before = file.read_bytes(), file.stat().st_mtime_ns
+    with closing(RocksStore.open(other)) as copy:
+        assert copy.torn_bytes == (10 if is_torn else 0)
+    assert (file.read_bytes(), file.stat().st_mtime_ns) == before
+    node.kill()
+    assert_serves(cluster)
+
+
+def test_a_torn_end_is_dropped_though_a_backup_links_to_the_file(cluster):
+    node = cluster[1]
+    file = wal.wal_files(node.data_dir / "db")[-1]
+    with file.open("ab") as stream:
+        stream.write(file.read_bytes()[:10])
+    written = file.read_bytes()
+    os.link(file, backup := cluster.folder / "backup")
+    os.link(file, node.data_dir / "db/truncated.tmp")  # Left by an interrupted start.
+    assert_serves(cluster)
+    assert backup.read_bytes() == written
+    assert not list((node.data_dir / "db").glob("*.tmp"))
+
+
 def test_a_repeated_recovery_replaces_a_damaged_identity_file(cluster):
     data_dir, plan = cluster[1].data_dir, plan_for(cluster)
     shutil.copy(plan, data_dir / "recovering.json")
@@ -146,19 +187,33 @@ def test_a_repeated_recovery_replaces_a_damaged_identity_file(cluster):
     assert_serves(cluster)
 
 
-@pytest.mark.parametrize("way", ["link", "deleted lock"])
-def test_a_second_store_of_the_same_process_is_refused(cluster, way):
-    node = cluster[1]
+def flock_only_files(fd, operation, flock=fcntl.flock):
+    if stat.S_ISDIR(os.fstat(fd).st_mode):
+        raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+    flock(fd, operation)
+
+
+@pytest.mark.parametrize("locks_folders", [True, False])
+@pytest.mark.parametrize("way", ["link", "hard links", "deleted lock"])
+def test_a_second_store_of_the_same_process_is_refused(cluster, monkeypatch, way, locks_folders):
+    node, second = cluster[1], cluster.folder / "other"
+    if not locks_folders:
+        monkeypatch.setattr(fcntl, "flock", flock_only_files)
     with closing(RocksStore.open(node.data_dir)):
+        shutil.copytree(node.data_dir, second, ignore=shutil.ignore_patterns("db"))
         if way == "link":
-            second = cluster.folder / "other"
-            shutil.copytree(node.data_dir, second, ignore=shutil.ignore_patterns("db"))
             (second / "db").symlink_to(node.data_dir / "db")
+        elif way == "hard links":
+            shutil.copytree(node.data_dir / "db", second / "db", copy_function=os.link)
         else:
             second = node.data_dir
             (second / LOCK_FILE).unlink()
+        file = wal.wal_files(node.data_dir / "db")[-1]
+        with file.open("ab") as stream:
+            stream.write(b"\1\2\3")
         with pytest.raises(LockedError), closing(RocksStore.open(second)):
             pass
+        assert file.read_bytes().endswith(b"\1\2\3")
         node.start()
         assert node.wait() == 75
     assert_serves(cluster)
@@ -176,3 +231,51 @@ def test_a_repeated_recovery_refuses_a_copy_that_was_recovered_and_has_run(clust
     assert MIXED in str(raftctl(*apply, interrupted, expect=9))
     swap_databases(interrupted, node.data_dir)
     assert_serves(cluster)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", [FIRST, SECOND])
+def test_a_repeated_recovery_refuses_an_old_copy_that_has_run_and_compacted(commit):
+    """These releases did not record that a recovered node has run."""
+    old = build(commit)
+    with Cluster(1, *KV) as cluster:
+        node, folder = cluster[1], cluster.folder
+        where = "--data-dir", node.data_dir
+
+        def old_ctl(*words):
+            command = [old.program("raftctl"), "--timeout", "30s", *words]
+            # Not in the repository, where its helper process would import today's code.
+            return subprocess.check_output(command, cwd=folder, env=clean_environment())
+
+        def has_empty_log():
+            info = raftctl("offline", "info", *where, "--read-only")
+            return info["first_index"] > info["last_index"]
+
+        def write_and_compact(value):
+            command = [old.program("raftd"), "--id", "1", "--peers", f"1={node.address}", *KV]
+            command += [*where, "--admin-socket", node.socket]
+            command += ["--compact-trailing", "0", "--compact-entries", "1"]
+            with subprocess.Popen(command, env=clean_environment()) as process:
+                try:
+                    wait_for("the socket", node.socket.exists)
+                    old_ctl("-s", node.socket, "kv", "put", "key", value)
+                    wait_for("an empty log", has_empty_log)
+                finally:
+                    process.terminate()
+
+        write_and_compact("value")
+        (folder / "report").write_bytes(old_ctl("recover", "collect", *where))
+        old_ctl("recover", "plan", folder / "report", "--force", "--out", plan := folder / "plan")
+        old_ctl("recover", "apply", plan, *where, "--yes", "--no-backup")
+        interrupted = shutil.copytree(node.data_dir, folder / "interrupted")
+        shutil.copy(plan, interrupted / "recovering.json")
+        write_and_compact("later")
+
+        repeat = "recover", "apply", plan, "--yes", "--no-backup", "--data-dir", interrupted
+        swap_databases(interrupted, node.data_dir)
+        assert MIXED in str(raftctl(*repeat, expect=9))
+        swap_databases(interrupted, node.data_dir)
+        assert raftctl(*repeat)["resumed"]
+        shutil.rmtree(node.data_dir)
+        interrupted.rename(node.data_dir)
+        assert_serves(cluster)
