@@ -55,6 +55,7 @@ from raftwire._folders import sync_dir
 
 _REPORT_SECONDS: Final = 2.0
 _IDENTITY_FILE: Final = f"{SIDE_IDENTITY}.json"
+_BOUNDS_FILE: Final = f"{SIDE_BOUNDS}.json"
 _META: Final = ColumnFamily.META
 
 Check = Callable[[LogStore], None]
@@ -89,22 +90,26 @@ def is_being_moved(directory: Path) -> bool:
     """Return whether the files of a committed migration have yet to be moved into place.
 
     Raises:
-        IdentityError: The move has begun, but the identity files no longer show the commit.
+        IdentityError: Both databases are in ``db.migration``, but the commit no longer shows.
     """
     folder = directory / MIGRATION_DIR
     if not folder.exists():
         return False
     if _is_committed(directory):
         return True
-    has_both = all(map(os.path.exists, (directory / REPLACED_DB, folder / DB_DIR)))
-    if has_both and not os.path.exists(directory / DB_DIR):
+    if not all(map(os.path.exists, (directory / REPLACED_DB, folder / DB_DIR))):
+        return False
+    problem = f"a migration was interrupted while the database was in {folder}"
+    if os.path.exists(directory / DB_DIR):
         raise IdentityError(
-            f"a migration was interrupted while the database was in {folder}, and cannot be"
-            f" finished because {folder / _IDENTITY_FILE} and {directory / _IDENTITY_FILE} are no"
-            " longer equal, or cannot be read; replace the missing or damaged one with a copy of"
-            " the other, then try again"
+            f"{problem}, and {directory / DB_DIR} was created later; move the former out of the"
+            " data directory, and keep it: raftctl offline salvage can read it"
         )
-    return False
+    raise IdentityError(
+        f"{problem}, and cannot be finished because {folder / _IDENTITY_FILE} and"
+        f" {directory / _IDENTITY_FILE} are no longer equal, or user {os.geteuid()} cannot read"
+        " them; replace the missing or damaged one with a copy of the other (cp -a), then try again"
+    )
 
 
 async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
@@ -290,11 +295,24 @@ def _discard(directory: Path) -> None:
     check_data_dir(directory)
     lock = DirectoryLock(directory)
     try:
-        # Without the old database, the copy is all that is left.
-        if not _is_committed(directory) and os.path.exists(directory / DB_DIR / "CURRENT"):
+        if not _may_be_needed(directory):
             shutil.rmtree(directory / MIGRATION_DIR, ignore_errors=True)
     finally:
         lock.release()
+
+
+def _may_be_needed(directory: Path) -> bool:
+    """Return whether ``db.migration`` may have the last copy of the data or of its identity."""
+    if is_being_moved(directory) or not os.path.exists(directory / DB_DIR / "CURRENT"):
+        return True
+    # Before the first move 0.1a may have run again, and the copy's identity would commit old data.
+    if os.path.exists(directory / MIGRATION_DIR / _BOUNDS_FILE):
+        return False
+    try:
+        Identity.decode(_read(directory / _IDENTITY_FILE), _IDENTITY_FILE)
+    except CorruptionError:  # Only a recovery writes the file anew.
+        return not os.path.exists(directory / f"{SIDE_RECOVERING}.json")
+    return False
 
 
 def _is_committed(directory: Path) -> bool:
@@ -308,7 +326,7 @@ def _complete(directory: Path) -> None:
     folder, replaced = directory / MIGRATION_DIR, directory / REPLACED_DB
     if not _is_committed(directory):
         return  # Another process has already finished it.
-    moves = [(folder / name, directory / name) for name in (f"{SIDE_BOUNDS}.json", SYNC_MARK_FILE)]
+    moves = [(folder / name, directory / name) for name in (_BOUNDS_FILE, SYNC_MARK_FILE)]
     if (folder / DB_DIR).exists():
         moves += [(directory / DB_DIR, replaced), (folder / DB_DIR, directory / DB_DIR)]
     for source, target in moves:

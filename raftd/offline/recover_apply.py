@@ -146,7 +146,10 @@ def check_interrupted(store: LogStore, marker: bytes, plan: Plan) -> None:
         timeline = load_timeline(kv)
         has_begun = timeline is not None and timeline.begun and timeline.origin == cluster
         # A recovery adds one entry. That of 0.1a added none, and that of 0.1b skipped indexes.
-        fits = not has_begun and store.last_index() - plan.last_index in (0, 1, POSITIONS_SKIPPED)
+        added = store.last_index() - plan.last_index
+        if store.first_index() > store.last_index() and added >= POSITIONS_SKIPPED:
+            added -= POSITIONS_SKIPPED
+        fits = not has_begun and added in (0, 1)
     if not fits:
         raise IdentityError(
             "the database is an earlier or later copy of the one on which the recovery was begun;"

@@ -31,9 +31,13 @@ def truncate(file: Path, size: int) -> None:
         os.fsync(stream.fileno())
 
 
+def remove_temporary(folder: Path) -> None:
+    """Remove the copy that a killed process has left. Call this before `truncate`."""
+    (folder / _TEMPORARY).unlink(missing_ok=True)
+
+
 def _replace(file: Path, data: bytes) -> None:
     found, temporary = file.stat(), file.with_name(_TEMPORARY)
-    temporary.unlink(missing_ok=True)  # One that a kill has left may be shared too.
     try:
         with open(temporary, "xb") as stream:
             # Root may write here for a node of another user. A node may not be allowed either call.
@@ -45,5 +49,5 @@ def _replace(file: Path, data: bytes) -> None:
             os.fsync(stream.fileno())
         temporary.replace(file)
     finally:
-        temporary.unlink(missing_ok=True)
+        remove_temporary(file.parent)
     sync_dir(file.parent)

@@ -15,7 +15,7 @@ from raftd.storage.kvstore import CorruptionError, Position
 from raftd.storage.last_opening import SIDE_OPENED, Opening, last_opening
 from raftd.storage.manifest import Manifest, file_of
 from raftd.storage.sync_mark import SYNC_MARK_FILE, read_sync_mark
-from raftd.storage.truncation import is_shared, truncate
+from raftd.storage.truncation import is_shared, remove_temporary, truncate
 
 EVIDENCE: Final = (f"{SIDE_BOUNDS}.json", f"{SIDE_OPENED}.json", SYNC_MARK_FILE)
 """The files beside the database that `Expected.read` reads."""
@@ -95,6 +95,7 @@ class Verdict:
 
     def drop_torn_ends(self) -> None:
         """Make the `truncations`, durably."""
+        remove_temporary(self.db_path)
         for file, size in self.truncations().items():
             truncate(file, size)
 

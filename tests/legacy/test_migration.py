@@ -225,6 +225,41 @@ def test_a_lost_identity_file_between_the_two_moves_costs_no_database(lone, file
         assert_serves(node, lone[1])
 
 
+def test_a_database_created_between_the_two_moves_does_not_cost_the_older_one(lone, tmp_path):
+    """An earlier release bootstraps in such a directory if it has no identity file."""
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, "migrate.moved:3")
+        shutil.copytree(lone[0], node.data_dir, dirs_exist_ok=True)
+        folder = node.data_dir / MIGRATION_DIR
+        before = files(folder)
+        node.start()
+        assert node.wait() == 4
+        assert "move the former out of the data directory" in node.last_lines()
+        assert files(folder) == before
+        moved = shutil.move(folder, tmp_path / "moved")
+        shutil.rmtree(node.data_dir)
+        raftctl("offline", "salvage", "--data-dir", moved, "--to", node.data_dir)
+        cluster.start()
+        with node.client(30) as client:
+            assert client.kv.get("k99").value == random.Random(299).randbytes(5000)
+
+
+@pytest.mark.parametrize("moves", [1, 2, 4])
+def test_a_refused_start_keeps_the_last_copy_of_the_identity_file(lone, moves):
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, f"migrate.moved:{moves}")
+        (node.data_dir / "identity.json").unlink()
+        node.start()
+        assert node.wait() != 0
+        shutil.copy(node.data_dir / MIGRATION_DIR / "identity.json", node.data_dir)
+        cluster.start()
+        assert_serves(node, lone[1])
+
+
 def test_a_converted_copy_is_kept_if_the_old_database_is_gone(lone):
     with Cluster(1, *KV) as cluster:
         node = cluster[1]

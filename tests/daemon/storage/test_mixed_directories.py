@@ -7,6 +7,7 @@ import shutil
 import stat
 import subprocess
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -166,6 +167,13 @@ def test_a_copy_made_of_links_leaves_the_wal_of_a_running_node_alone(cluster, li
     assert_serves(cluster)
 
 
+def test_a_start_removes_the_copy_that_a_killed_one_has_left(cluster):
+    left = cluster[1].data_dir / "db/truncated.tmp"
+    left.write_bytes(b"part of a WAL file")
+    assert_serves(cluster)
+    assert not left.exists()
+
+
 def test_a_torn_end_is_dropped_though_a_backup_links_to_the_file(cluster):
     node = cluster[1]
     file = wal.wal_files(node.data_dir / "db")[-1]
@@ -233,6 +241,36 @@ def test_a_repeated_recovery_refuses_a_copy_that_was_recovered_and_has_run(clust
     assert_serves(cluster)
 
 
+def old_ctl(old, node, *words):
+    """Not in the repository, where its helper process would import today's code."""
+    command = [old.program("raftctl"), "--timeout", "30s", *words]
+    return subprocess.check_output(command, cwd=node.folder, env=clean_environment())
+
+
+def write_and_compact(old, node, value):
+    def has_empty_log():
+        info = raftctl("offline", "info", "--data-dir", node.data_dir, "--read-only")
+        return info["first_index"] > info["last_index"]
+
+    command = [old.program("raftd"), "--id", "1", "--peers", f"1={node.address}", *KV]
+    command += ["--data-dir", node.data_dir, "--admin-socket", node.socket]
+    command += ["--compact-trailing", "0", "--compact-entries", "1"]
+    with subprocess.Popen(command, env=clean_environment()) as process:
+        try:
+            wait_for("the socket", node.socket.exists)
+            old_ctl(old, node, "-s", node.socket, "kv", "put", "key", value)
+            wait_for("an empty log", has_empty_log)
+        finally:
+            process.terminate()
+
+
+def old_plan(old, node):
+    report, plan = node.folder / "report.json", node.folder / "plan.json"
+    old_ctl(old, node, "recover", "collect", "--data-dir", node.data_dir, "--out", report)
+    old_ctl(old, node, "recover", "plan", report, "--force", "--out", plan)
+    return plan
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("commit", [FIRST, SECOND])
 def test_a_repeated_recovery_refuses_an_old_copy_that_has_run_and_compacted(commit):
@@ -240,42 +278,35 @@ def test_a_repeated_recovery_refuses_an_old_copy_that_has_run_and_compacted(comm
     old = build(commit)
     with Cluster(1, *KV) as cluster:
         node, folder = cluster[1], cluster.folder
-        where = "--data-dir", node.data_dir
-
-        def old_ctl(*words):
-            command = [old.program("raftctl"), "--timeout", "30s", *words]
-            # Not in the repository, where its helper process would import today's code.
-            return subprocess.check_output(command, cwd=folder, env=clean_environment())
-
-        def has_empty_log():
-            info = raftctl("offline", "info", *where, "--read-only")
-            return info["first_index"] > info["last_index"]
-
-        def write_and_compact(value):
-            command = [old.program("raftd"), "--id", "1", "--peers", f"1={node.address}", *KV]
-            command += [*where, "--admin-socket", node.socket]
-            command += ["--compact-trailing", "0", "--compact-entries", "1"]
-            with subprocess.Popen(command, env=clean_environment()) as process:
-                try:
-                    wait_for("the socket", node.socket.exists)
-                    old_ctl("-s", node.socket, "kv", "put", "key", value)
-                    wait_for("an empty log", has_empty_log)
-                finally:
-                    process.terminate()
-
-        write_and_compact("value")
-        (folder / "report").write_bytes(old_ctl("recover", "collect", *where))
-        old_ctl("recover", "plan", folder / "report", "--force", "--out", plan := folder / "plan")
-        old_ctl("recover", "apply", plan, *where, "--yes", "--no-backup")
+        write_and_compact(old, node, "value")
+        plan = old_plan(old, node)
+        apply = "recover", "apply", plan, "--yes", "--no-backup", "--data-dir"
+        old_ctl(old, node, *apply, node.data_dir)
         interrupted = shutil.copytree(node.data_dir, folder / "interrupted")
         shutil.copy(plan, interrupted / "recovering.json")
-        write_and_compact("later")
-
-        repeat = "recover", "apply", plan, "--yes", "--no-backup", "--data-dir", interrupted
+        write_and_compact(old, node, "later")
         swap_databases(interrupted, node.data_dir)
-        assert MIXED in str(raftctl(*repeat, expect=9))
+        assert MIXED in str(raftctl(*apply, interrupted, expect=9))
         swap_databases(interrupted, node.data_dir)
-        assert raftctl(*repeat)["resumed"]
+        assert raftctl(*apply, interrupted)["resumed"]
         shutil.rmtree(node.data_dir)
         interrupted.rename(node.data_dir)
+        assert_serves(cluster)
+
+
+@pytest.mark.long
+def test_a_recovery_is_finished_after_two_releases_were_interrupted_in_it():
+    """Today's adds an entry, and 0.1b then skips indexes."""
+    old = build(SECOND)
+    with Cluster(1, *KV) as cluster:
+        node, data_dir = cluster[1], cluster[1].data_dir
+        write_and_compact(old, node, "value")
+        plan = old_plan(old, node)
+        identity = (data_dir / "identity.json").read_bytes()
+        apply = "recover", "apply", plan, "--data-dir", data_dir, "--yes", "--no-backup"
+        for run in (raftctl, partial(old_ctl, old, node)):
+            run(*apply)
+            (data_dir / "identity.json").write_bytes(identity)  # As before the last steps.
+            shutil.copy(plan, data_dir / "recovering.json")
+        assert raftctl(*apply)["resumed"]
         assert_serves(cluster)
