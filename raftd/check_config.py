@@ -13,7 +13,8 @@ from raftd.config.certificates import SecurityError
 from raftd.config.daemon_config import DaemonConfig, Damage
 from raftd.config.tls_files import load
 from raftd.consensus.side_files import check_side_files
-from raftd.legacy.directory import is_being_moved, is_earlier, readable
+from raftd.legacy.directory import is_earlier, readable
+from raftd.legacy.switch import is_being_moved
 from raftd.service.access import group_id
 from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
 from raftd.snapshot.files import SNAPSHOTS_DIR, check_folder, files_in

@@ -22,6 +22,7 @@ kv.py         the old commands of ``kv``
 convert.py    converting old records to an inherited state
 replay.py     applying marked entries
 directory.py  migrating a data directory, and reading one that is not migrated
+switch.py     putting the converted database in place of the old one
 backup.py     restoring a backup
 
 These files reproduce released behaviour. Changing it would make members diverge.

@@ -3,11 +3,11 @@
 The converted database is built in ``db.migration``; the old one is only read. Replacing
 ``identity.json`` commits the migration. Before that, a kill or a full disk leaves data that 0.1a
 can open, and the next start begins again. After it, the directory has format 2, which earlier
-releases refuse, and the next process to open it moves the converted files into place.
+releases refuse, and the next process to open it moves the converted files into place; see
+`raftd.legacy.switch`.
 """
 
 import asyncio
-import os
 import shutil
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -21,21 +21,17 @@ from raftd.legacy import layout
 from raftd.legacy.convert import RECORD_BYTES, STEP_BYTES, Conversion, Progress
 from raftd.legacy.replay import mark
 from raftd.legacy.state import CLOCK_MARK, CLUSTER_VERSION, InheritedState, upgraded
+from raftd.legacy.switch import IDENTITY_FILE, discard, prepare, record_source
 from raftd.storage import keys
-from raftd.storage.bounds import SIDE_BOUNDS, Bounds, save_bounds
+from raftd.storage.bounds import Bounds, save_bounds
 from raftd.storage.data_dir import (
     DB_DIR,
     MIGRATION_DIR,
-    REPLACED_DB,
-    DirectoryLock,
     bytes_in,
-    check_data_dir,
 )
 from raftd.storage.identity import (
     SIDE_IDENTITY,
     Identity,
-    IdentityError,
-    refuse_later_format,
     stored_identity,
 )
 from raftd.storage.kvstore import (
@@ -49,67 +45,14 @@ from raftd.storage.kvstore import (
 from raftd.storage.log_store import BOOTSTRAP_INDEX, SIDE_INITIALIZING, SIDE_RECOVERING, LogStore
 from raftd.storage.records import decode_entry
 from raftd.storage.rocksdb import RocksStore
-from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftd.telemetry.logger import Log
 from raftwire._folders import sync_dir
 
 _REPORT_SECONDS: Final = 2.0
-_IDENTITY_FILE: Final = f"{SIDE_IDENTITY}.json"
-_BOUNDS_FILE: Final = f"{SIDE_BOUNDS}.json"
 _META: Final = ColumnFamily.META
 
 Check = Callable[[LogStore], None]
 """Inspects the old data before it is migrated, and raises to prevent the migration."""
-
-
-def prepare(directory: Path) -> None:
-    """Check a directory's format and finish a committed migration. Call this before locking it.
-
-    Raises:
-        LaterFormat: A later release wrote it. Nothing was touched.
-        IdentityError: See `is_being_moved`.
-        LockedError: A migration must be finished, but another process uses the directory.
-    """
-    identity = _read(directory / _IDENTITY_FILE)
-    refuse_later_format(identity, str(directory / _IDENTITY_FILE))
-    if is_being_moved(directory):
-        check_data_dir(directory)
-        lock = DirectoryLock(directory)
-        try:
-            _complete(directory)
-        except OSError as error:
-            raise StoreWriteError(
-                f"the migrated data in {directory} could not be moved into place ({error}); repair"
-                " the disk or free space on it, then try again"
-            ) from error
-        finally:
-            lock.release()
-
-
-def is_being_moved(directory: Path) -> bool:
-    """Return whether the files of a committed migration have yet to be moved into place.
-
-    Raises:
-        IdentityError: Both databases are in ``db.migration``, but the commit no longer shows.
-    """
-    folder = directory / MIGRATION_DIR
-    if not folder.exists():
-        return False
-    if _is_committed(directory):
-        return True
-    if not all(map(os.path.exists, (directory / REPLACED_DB, folder / DB_DIR))):
-        return False
-    problem = f"a migration was interrupted while the database was in {folder}"
-    if os.path.exists(directory / DB_DIR):
-        raise IdentityError(
-            f"{problem}, and {directory / DB_DIR} was created later; move the former out of the"
-            " data directory, and keep it: raftctl offline salvage can read it"
-        )
-    raise IdentityError(
-        f"{problem}, and cannot be finished because {folder / _IDENTITY_FILE} and"
-        f" {directory / _IDENTITY_FILE} are no longer equal, or user {os.geteuid()} cannot read"
-        " them; replace the missing or damaged one with a copy of the other (cp -a), then try again"
-    )
 
 
 async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
@@ -191,7 +134,7 @@ def _marked(record: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
 def _open(directory: Path) -> RocksStore:
     prepare(directory)
     if (directory / MIGRATION_DIR).exists():
-        _discard(directory)
+        discard(directory)
     kv = RocksStore.open(directory)
     try:
         is_earlier(kv)  # Read here, where the store can still be closed on an error.
@@ -208,7 +151,7 @@ def _migrate(kv: RocksStore, check: Check) -> Generator[Progress, None, None]:
         source = _EarlierStore(kv)
         is_recovering = kv.side_read(SIDE_RECOVERING) is not None
         try:
-            side = Identity.decode(kv.side_read(SIDE_IDENTITY) or b"", _IDENTITY_FILE)
+            side = Identity.decode(kv.side_read(SIDE_IDENTITY) or b"", IDENTITY_FILE)
         except CorruptionError:
             if not is_recovering:
                 raise
@@ -243,6 +186,7 @@ def _build(
             target.flush()
             hard_state = store.hard_state
             save_bounds(target, Bounds(hard_state.term, hard_state.vote, hard_state.commit))
+            record_source(directory)
             target.side_write(SIDE_IDENTITY, identity)
             target.side_delete(SIDE_INITIALIZING)
         sync_dir(directory)
@@ -288,63 +232,3 @@ def _copy_log(store: LogStore, target: KeyValueStore) -> Iterator[Progress]:
             hit("migrate.copy")
             batch, unwritten = target.new_batch(), 0
             yield Progress("log", entry.index + 1 - first, end - first)
-
-
-def _discard(directory: Path) -> None:
-    """Delete an unfinished copy first: opening the old data may need its disk space."""
-    check_data_dir(directory)
-    lock = DirectoryLock(directory)
-    try:
-        if not _may_be_needed(directory):
-            shutil.rmtree(directory / MIGRATION_DIR, ignore_errors=True)
-    finally:
-        lock.release()
-
-
-def _may_be_needed(directory: Path) -> bool:
-    """Return whether ``db.migration`` may have the last copy of the data or of its identity."""
-    if is_being_moved(directory) or not os.path.exists(directory / DB_DIR / "CURRENT"):
-        return True
-    # Before the first move 0.1a may have run again, and the copy's identity would commit old data.
-    if os.path.exists(directory / MIGRATION_DIR / _BOUNDS_FILE):
-        return False
-    try:
-        Identity.decode(_read(directory / _IDENTITY_FILE), _IDENTITY_FILE)
-    except CorruptionError:  # Only a recovery writes the file anew.
-        return not os.path.exists(directory / f"{SIDE_RECOVERING}.json")
-    return False
-
-
-def _is_committed(directory: Path) -> bool:
-    """Return whether the migration has been committed by replacing ``identity.json``."""
-    built = _read(directory / MIGRATION_DIR / _IDENTITY_FILE)
-    return bool(built) and built == _read(directory / _IDENTITY_FILE)
-
-
-def _complete(directory: Path) -> None:
-    """Move the converted files into place and delete the old ones. Safe to repeat."""
-    folder, replaced = directory / MIGRATION_DIR, directory / REPLACED_DB
-    if not _is_committed(directory):
-        return  # Another process has already finished it.
-    moves = [(folder / name, directory / name) for name in (_BOUNDS_FILE, SYNC_MARK_FILE)]
-    if (folder / DB_DIR).exists():
-        moves += [(directory / DB_DIR, replaced), (folder / DB_DIR, directory / DB_DIR)]
-    for source, target in moves:
-        if source.exists():
-            os.replace(source, target)
-            sync_dir(folder)
-            sync_dir(directory)
-            hit("migrate.moved")
-    # Delete the old database first: without the folder's identity file, this would not rerun.
-    shutil.rmtree(replaced, ignore_errors=True)
-    hit("migrate.removed")
-    shutil.rmtree(folder)
-    sync_dir(directory)
-
-
-def _read(path: Path) -> bytes:
-    """Read a small file; empty on an error, which opening the store reports later."""
-    try:
-        return path.read_bytes()
-    except OSError:
-        return b""

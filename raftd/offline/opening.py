@@ -6,7 +6,8 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from raftd.legacy.directory import prepare, readable
+from raftd.legacy.directory import readable
+from raftd.legacy.switch import prepare
 from raftd.offline.protocol import Arguments
 from raftd.snapshot.files import files_in
 from raftd.storage.bounds import SIDE_BOUNDS

@@ -6,7 +6,8 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TypeVar
 
-from raftd.legacy.directory import open_store_blocking, prepare
+from raftd.legacy.directory import open_store_blocking
+from raftd.legacy.switch import prepare
 from raftd.offline import recover, recover_apply
 from raftd.offline.check import check, check_database
 from raftd.offline.opening import check_node_id, opened

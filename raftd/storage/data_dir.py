@@ -60,7 +60,7 @@ class DirectoryLock:
         RocksDB's lock comes too late: by then, the write that a running node is making would have
         been dropped as a torn tail. Nor does it keep out a second node of the same process.
         """
-        self._db_lock_file = (data_dir / DB_DIR / LOCK_FILE).absolute()
+        self._db_lock_file = (data_dir / DB_DIR).resolve() / LOCK_FILE
         if any(self._shares_database(other) for other in _held() if other is not self):
             raise LockedError(str(data_dir / DB_DIR), None)
         self._db_fd = os.open(data_dir / DB_DIR, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -267,7 +267,7 @@ def is_initialized(data_dir: Path) -> bool:
     is reported instead of being overwritten.
     """
     if exists(data_dir / f"{INITIALIZING}.json"):
-        return False
+        return os.path.exists(data_dir / REPLACED_DB)  # An earlier release overlooked that.
     return any(exists(data_dir / name) for name in ("identity.json", DB_DIR, REPLACED_DB))
 
 

@@ -19,7 +19,7 @@ from raftd.bootstrap import cluster_id_of
 from raftd.cli import main
 from raftd.legacy import directory
 from raftd.storage.data_dir import MIGRATION_DIR
-from raftd.storage.identity import LaterFormat, check_token
+from raftd.storage.identity import IdentityError, LaterFormat, check_token
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
@@ -225,25 +225,73 @@ def test_a_lost_identity_file_between_the_two_moves_costs_no_database(lone, file
         assert_serves(node, lone[1])
 
 
-def test_a_database_created_between_the_two_moves_does_not_cost_the_older_one(lone, tmp_path):
+@pytest.mark.parametrize("is_unfinished", [False, True])
+def test_a_database_created_between_the_two_moves_does_not_cost_the_older_one(lone, is_unfinished):
     """An earlier release bootstraps in such a directory if it has no identity file."""
+    with Cluster(1, *KV) as cluster:
+        node, folder = cluster[1], cluster[1].data_dir / MIGRATION_DIR
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, "migrate.moved:3")
+        shutil.copytree(lone[0] / "db", node.data_dir / "db")
+        (node.data_dir / "identity.json").unlink()
+        if is_unfinished:
+            (node.data_dir / "initializing.json").write_text("{}")
+        before = files(folder)
+        for _ in range(2):  # Also when only half of the advice was followed.
+            node.start()
+            assert node.wait() == 4
+            assert "was created later" in node.last_lines(2)
+            assert files(folder) == before
+            shutil.copy(folder / "identity.json", node.data_dir)
+        shutil.move(node.data_dir / "db", cluster.folder / "later")
+        cluster.start()
+        assert_serves(node, lone[1])
+
+
+@pytest.mark.parametrize(
+    ("place", "lost"),
+    [
+        ("committed", "db.migration/db/CURRENT"),
+        ("moved:2", "db.migration/db"),
+        ("moved:3", "db.migration/db/CURRENT"),
+        ("moved:3", "db.migration/db"),
+        ("moved:4", "db"),
+    ],
+)
+def test_a_lost_converted_database_is_built_again(lone, place, lost):
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, f"migrate.{place}")
+        (node.data_dir / lost).rename(cluster.folder / "lost")
+        cluster.start()
+        assert_serves(node, lone[1])
+        assert not (node.data_dir / MIGRATION_DIR).exists()
+
+
+def test_the_identity_of_an_outdated_copy_does_not_commit_it(lone):
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, "migrate.built")
+        with closing(RocksStore.open(node.data_dir)) as kv:  # As when 0.1a runs again.
+            check_token(kv, "written later")
+        shutil.copy(node.data_dir / MIGRATION_DIR / "identity.json", node.data_dir)
+        cluster.start()
+        assert_serves(node, lone[1])
+        node.kill()
+        with closing(RocksStore.open(node.data_dir)) as kv, pytest.raises(IdentityError):
+            check_token(kv, "another")
+
+
+def test_an_empty_folder_between_the_two_moves_is_replaced(lone):
     with Cluster(1, *KV) as cluster:
         node = cluster[1]
         shutil.copytree(lone[0], node.data_dir)
         die_at(node, "migrate.moved:3")
-        shutil.copytree(lone[0], node.data_dir, dirs_exist_ok=True)
-        folder = node.data_dir / MIGRATION_DIR
-        before = files(folder)
-        node.start()
-        assert node.wait() == 4
-        assert "move the former out of the data directory" in node.last_lines()
-        assert files(folder) == before
-        moved = shutil.move(folder, tmp_path / "moved")
-        shutil.rmtree(node.data_dir)
-        raftctl("offline", "salvage", "--data-dir", moved, "--to", node.data_dir)
+        (node.data_dir / "db").mkdir()
         cluster.start()
-        with node.client(30) as client:
-            assert client.kv.get("k99").value == random.Random(299).randbytes(5000)
+        assert_serves(node, lone[1])
 
 
 @pytest.mark.parametrize("moves", [1, 2, 4])
