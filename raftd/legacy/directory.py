@@ -21,7 +21,7 @@ from raftd.legacy import layout
 from raftd.legacy.convert import RECORD_BYTES, STEP_BYTES, Conversion, Progress
 from raftd.legacy.replay import mark
 from raftd.legacy.state import CLOCK_MARK, CLUSTER_VERSION, InheritedState, upgraded
-from raftd.legacy.switch import IDENTITY_FILE, discard, prepare, record_source
+from raftd.legacy.switch import IDENTITY_FILE, discard, prepare
 from raftd.storage import keys
 from raftd.storage.bounds import Bounds, save_bounds
 from raftd.storage.data_dir import (
@@ -186,7 +186,6 @@ def _build(
             target.flush()
             hard_state = store.hard_state
             save_bounds(target, Bounds(hard_state.term, hard_state.vote, hard_state.commit))
-            record_source(directory)
             target.side_write(SIDE_IDENTITY, identity)
             target.side_delete(SIDE_INITIALIZING)
         sync_dir(directory)

@@ -22,23 +22,21 @@ from raftd.storage.data_dir import (
     DirectoryLock,
     check_data_dir,
     exists,
-    write_file,
 )
 from raftd.storage.identity import (
     SIDE_IDENTITY,
     Identity,
     IdentityError,
-    encode_json,
     refuse_later_format,
 )
 from raftd.storage.kvstore import CorruptionError, StoreWriteError
 from raftd.storage.log_store import SIDE_RECOVERING
 from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftwire._folders import sync_dir
+from raftwire.errors import in_lines
 
 IDENTITY_FILE: Final = f"{SIDE_IDENTITY}.json"
 _BOUNDS_FILE: Final = f"{SIDE_BOUNDS}.json"
-_SIDE_SOURCE: Final = "source"
 
 
 def prepare(directory: Path) -> None:
@@ -46,7 +44,7 @@ def prepare(directory: Path) -> None:
 
     Raises:
         LaterFormat: A later release wrote it. Nothing was touched.
-        IdentityError: Both databases are in ``db.migration``, and the operator must act.
+        IdentityError: Files have changed during the move, and the operator must act.
         LockedError: A migration must be finished, but another process uses the directory.
     """
     identity = _read(directory / IDENTITY_FILE)
@@ -69,27 +67,24 @@ def is_being_moved(directory: Path) -> bool:
     """Return whether the files of a committed migration have yet to be moved into place.
 
     Raises:
-        IdentityError: Both databases are in ``db.migration``, but the commit no longer shows.
+        IdentityError: The old database was moved away, but the commit no longer shows.
     """
     folder = directory / MIGRATION_DIR
     if not folder.exists():
         return False
     if _is_committed(directory):
         return True
-    if not _has_both(directory):
+    if not os.path.exists(directory / REPLACED_DB / "CURRENT"):
         return False
-    _refuse_later_database(directory)
     raise IdentityError(
-        f"a migration was interrupted while the database was in {folder}, and cannot be finished"
-        f" because {folder / IDENTITY_FILE} and {directory / IDENTITY_FILE} are no longer equal,"
-        f" or user {os.geteuid()} cannot read them; replace the missing or damaged one with a copy"
-        " of the other (cp -a), then try again"
+        in_lines(
+            f"a migration was interrupted while this node's data was in {folder}, and cannot be"
+            f" finished because {folder / IDENTITY_FILE} and {directory / IDENTITY_FILE} are no"
+            f" longer equal, or user {os.geteuid()} cannot read them",
+            "if one is missing or damaged, replace it with a copy of the other (cp -a)",
+            *([_choice(directory)] if os.path.exists(directory / DB_DIR) else []),
+        )
     )
-
-
-def record_source(directory: Path) -> None:
-    """Record in ``db.migration`` which state of the old database was converted."""
-    write_file(directory / MIGRATION_DIR, _SIDE_SOURCE, _state_of(directory / DB_DIR))
 
 
 def discard(directory: Path) -> None:
@@ -122,21 +117,15 @@ def _is_committed(directory: Path) -> bool:
     return bool(built) and built == _read(directory / IDENTITY_FILE)
 
 
-def _has_both(directory: Path) -> bool:
-    """Return whether the old database was moved away, and the converted one not yet into place."""
-    return all(map(os.path.exists, (directory / REPLACED_DB, directory / MIGRATION_DIR / DB_DIR)))
-
-
-def _refuse_later_database(directory: Path) -> None:
-    """An earlier release bootstraps if it finds neither ``db`` nor an identity."""
+def _choice(directory: Path) -> str:
+    """Advise on a ``db`` that is not the converted one. Only the operator knows which is newer."""
     folder, db_path = directory / MIGRATION_DIR, directory / DB_DIR
-    if _has_both(directory) and os.path.exists(db_path):
-        raise IdentityError(
-            f"a migration was interrupted while the database was in {folder}, and {db_path} was"
-            " created later, so it lacks this node's earlier data; to go on with that data, move"
-            f" {db_path} out of the data directory and keep it, copy {folder / IDENTITY_FILE} over"
-            f" {directory / IDENTITY_FILE} (cp -a), then try again"
-        )
+    return (
+        f"if {db_path} was created, put back or damaged since, choose, and keep what you move: to"
+        f" go on with it, move {folder} out of the data directory; to go on with the earlier data,"
+        f" move {db_path} out, and copy {folder / IDENTITY_FILE} over {directory / IDENTITY_FILE}"
+        " (cp -a)"
+    )
 
 
 def _complete(directory: Path) -> None:
@@ -146,7 +135,8 @@ def _complete(directory: Path) -> None:
         return  # Another process has already finished it.
     if exists(replaced):
         _clear_place(directory)
-    if not _is_copy_usable(directory):
+    converted = folder / DB_DIR if exists(folder / DB_DIR) else directory / DB_DIR
+    if not exists(converted / "CURRENT"):
         _take_back(directory)
         return
     moves = [(folder / name, directory / name) for name in (_BOUNDS_FILE, SYNC_MARK_FILE)]
@@ -158,30 +148,23 @@ def _complete(directory: Path) -> None:
             hit("migrate.moved")
     # Delete the old database first: without the folder's identity file, this would not rerun.
     shutil.rmtree(replaced, ignore_errors=True)
+    sync_dir(folder)
     hit("migrate.removed")
     shutil.rmtree(folder)
     sync_dir(directory)
 
 
 def _clear_place(directory: Path) -> None:
-    """Remove what a script or an earlier release has begun while there was no ``db``."""
+    """Undo what a script or an earlier release has begun while there was no ``db``, or refuse."""
+    folder, db_path = directory / MIGRATION_DIR, directory / DB_DIR
     with suppress(OSError):
-        (directory / DB_DIR).rmdir()  # Only if it is empty.
-    _refuse_later_database(directory)
+        db_path.rmdir()  # Only if it is empty.
+    if exists(db_path) and (exists(folder / DB_DIR) or not exists(db_path / "CURRENT")):
+        problem = f"a migration was interrupted, and {db_path} is not the database that it built"
+        raise IdentityError(in_lines(problem, _choice(directory)))
     # With this file, a start would delete the database as unfinished.
     (directory / f"{INITIALIZING}.json").unlink(missing_ok=True)
     sync_dir(directory)
-
-
-def _is_copy_usable(directory: Path) -> bool:
-    """Return whether the converted database is there, and the old one has not changed since."""
-    folder, db_path = directory / MIGRATION_DIR, directory / DB_DIR
-    if not exists(folder / DB_DIR):
-        return exists(db_path / "CURRENT")
-    # Someone may have copied the identity file by hand. Earlier releases recorded no source.
-    source = _read(folder / f"{_SIDE_SOURCE}.json")
-    is_outdated = bool(source) and exists(db_path / "CURRENT") and source != _state_of(db_path)
-    return exists(folder / DB_DIR / "CURRENT") and not is_outdated
 
 
 def _take_back(directory: Path) -> None:
@@ -198,11 +181,6 @@ def _move(directory: Path, source: Path, target: Path) -> None:
     os.replace(source, target)
     sync_dir(directory / MIGRATION_DIR)
     sync_dir(directory)
-
-
-def _state_of(db_path: Path) -> bytes:
-    """Return a value that changes whenever RocksDB opens the database for writing."""
-    return encode_json({"current": _read(db_path / "CURRENT").decode(errors="replace")})
 
 
 def _read(path: Path) -> bytes:

@@ -19,7 +19,7 @@ from raftd.bootstrap import cluster_id_of
 from raftd.cli import main
 from raftd.legacy import directory
 from raftd.storage.data_dir import MIGRATION_DIR
-from raftd.storage.identity import IdentityError, LaterFormat, check_token
+from raftd.storage.identity import LaterFormat, check_token, encode_json
 from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
@@ -37,6 +37,7 @@ from tests.legacy.old_data import (
 )
 
 KV = ("--state-machine", "kv")
+CHOOSE = "to go on with the earlier data"
 UNKNOWN = ("--state-machine", "nonesuch")
 
 
@@ -208,7 +209,7 @@ def test_a_lost_identity_file_between_the_two_moves_costs_no_database(lone, file
         if contents is not None:
             lost.write_text(contents)
         before = files(node.data_dir / "db.migration")
-        advice = "replace the missing or damaged one"
+        advice = "replace it with a copy of the other"
         node.start()
         assert node.wait() == 4
         assert advice in node.last_lines()
@@ -240,7 +241,7 @@ def test_a_database_created_between_the_two_moves_does_not_cost_the_older_one(lo
         for _ in range(2):  # Also when only half of the advice was followed.
             node.start()
             assert node.wait() == 4
-            assert "was created later" in node.last_lines(2)
+            assert CHOOSE in node.last_lines(2)
             assert files(folder) == before
             shutil.copy(folder / "identity.json", node.data_dir)
         shutil.move(node.data_dir / "db", cluster.folder / "later")
@@ -269,19 +270,53 @@ def test_a_lost_converted_database_is_built_again(lone, place, lost):
         assert not (node.data_dir / MIGRATION_DIR).exists()
 
 
-def test_the_identity_of_an_outdated_copy_does_not_commit_it(lone):
+@pytest.mark.parametrize("place", ["committed", "moved:2"])
+def test_damage_to_the_old_database_after_the_commit_does_not_matter(lone, place):
     with Cluster(1, *KV) as cluster:
         node = cluster[1]
         shutil.copytree(lone[0], node.data_dir)
-        die_at(node, "migrate.built")
-        with closing(RocksStore.open(node.data_dir)) as kv:  # As when 0.1a runs again.
-            check_token(kv, "written later")
-        shutil.copy(node.data_dir / MIGRATION_DIR / "identity.json", node.data_dir)
+        die_at(node, f"migrate.{place}")
+        (node.data_dir / "db/CURRENT").write_bytes(b"")
         cluster.start()
         assert_serves(node, lone[1])
-        node.kill()
-        with closing(RocksStore.open(node.data_dir)) as kv, pytest.raises(IdentityError):
-            check_token(kv, "another")
+
+
+@pytest.mark.parametrize("moves", [3, 4])
+@pytest.mark.parametrize("choice", ["db", MIGRATION_DIR])
+def test_the_operator_chooses_if_a_backup_was_put_back_during_the_moves(lone, moves, choice):
+    with Cluster(1, *KV) as cluster:
+        node, folder = cluster[1], cluster[1].data_dir / MIGRATION_DIR
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, f"migrate.moved:{moves}")
+        shutil.rmtree(node.data_dir / "db", ignore_errors=True)
+        shutil.copytree(lone[0], node.data_dir, dirs_exist_ok=True)
+        (node.data_dir / "bounds.json").write_bytes(encode_json({}))  # It would refuse one choice.
+        before = files(folder)
+        node.start()
+        assert node.wait() == 4
+        assert CHOOSE in node.last_lines(2)
+        assert files(folder) == before
+        if choice == "db":
+            shutil.move(folder, cluster.folder / "kept")
+        else:
+            shutil.move(node.data_dir / "db", cluster.folder / "kept")
+            shutil.copy(folder / "identity.json", node.data_dir)
+        cluster.start()
+        assert_serves(node, lone[1])
+
+
+def test_the_old_database_can_replace_a_converted_one_that_has_lost_its_file_current(lone):
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, "migrate.moved:4")
+        (node.data_dir / "db/CURRENT").unlink()
+        node.start()
+        assert node.wait() == 4
+        assert CHOOSE in node.last_lines(2)
+        shutil.move(node.data_dir / "db", cluster.folder / "kept")
+        cluster.start()
+        assert_serves(node, lone[1])
 
 
 def test_an_empty_folder_between_the_two_moves_is_replaced(lone):
