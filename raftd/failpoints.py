@@ -69,7 +69,7 @@ MIGRATION: Final = {
     "migrate.built": "all of it is converted and durable",
     "migrate.committed": "the directory has the new format; the old database is still in its place",
     "migrate.moved": "a file or folder of the converted data was moved into its place",
-    "migrate.removed": "the old database is removed",
+    "migrate.removed": "the old database is removed or set aside",
     "migrate.replay": "entries of that release are applied in memory, not written",
 }
 """Failpoints that are reached only with data of an earlier release."""

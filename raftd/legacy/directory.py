@@ -8,6 +8,8 @@ releases refuse, and the next process to open it moves the converted files into 
 """
 
 import asyncio
+import errno
+import os
 import shutil
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -21,7 +23,7 @@ from raftd.legacy import layout
 from raftd.legacy.convert import RECORD_BYTES, STEP_BYTES, Conversion, Progress
 from raftd.legacy.replay import mark
 from raftd.legacy.state import CLOCK_MARK, CLUSTER_VERSION, InheritedState, upgraded
-from raftd.legacy.switch import IDENTITY_FILE, discard, prepare
+from raftd.legacy.switch import IDENTITY_FILE, discard, kept_folders, prepare
 from raftd.storage import keys
 from raftd.storage.bounds import Bounds, save_bounds
 from raftd.storage.data_dir import (
@@ -58,6 +60,9 @@ Check = Callable[[LogStore], None]
 async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
     """Open a data directory of any release for writing. A migration yields to the event loop."""
     kv = _open(directory)
+    for folder in kept_folders(directory):
+        advice = "delete it once the node serves all its data"
+        log.warning("interrupted migration left a database", folder=str(folder), advice=advice)
     if not is_earlier(kv):
         return kv
     started = reported = time.monotonic()
@@ -70,7 +75,7 @@ async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
                 log.info("migration progress", **progress._asdict())
             await asyncio.sleep(0)
     log.info("data migrated", seconds=round(time.monotonic() - started, 1))
-    return _open(directory)
+    return _open(directory, just_built=True)
 
 
 def open_store_blocking(
@@ -83,7 +88,7 @@ def open_store_blocking(
     with closing(_migrate(kv, check)) as steps:
         for progress in steps:
             report(progress)
-    return _open(directory)
+    return _open(directory, just_built=True)
 
 
 def is_earlier(kv: KeyValueStore) -> bool:
@@ -131,8 +136,8 @@ def _marked(record: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
     return key, keys.seal(entry.SerializeToString(), entry.index)
 
 
-def _open(directory: Path) -> RocksStore:
-    prepare(directory)
+def _open(directory: Path, *, just_built: bool = False) -> RocksStore:
+    prepare(directory, just_built=just_built)
     if (directory / MIGRATION_DIR).exists():
         discard(directory)
     kv = RocksStore.open(directory)
@@ -161,7 +166,7 @@ def _migrate(kv: RocksStore, check: Check) -> Generator[Progress, None, None]:
         else:
             store = LogStore.open(cast(KeyValueStore, source), read_only=True)
         check(store)
-        if (directory / DB_DIR).is_symlink() or (directory / DB_DIR).is_mount():
+        if (directory / DB_DIR).is_symlink() or _is_mount(directory / DB_DIR):
             raise DataDirError(
                 f"{directory / DB_DIR} is a link or a mount point, so a migration cannot replace"
                 " it; move the database into a folder of that name, then try again"
@@ -172,6 +177,16 @@ def _migrate(kv: RocksStore, check: Check) -> Generator[Progress, None, None]:
         hit("migrate.built")
         kv.side_write(SIDE_IDENTITY, identity)
         hit("migrate.committed")
+
+
+def _is_mount(folder: Path) -> bool:
+    """`Path.is_mount` misses a bind mount of the same file system, which no rename can cross."""
+    try:
+        os.rename(folder / "no such file", folder.parent / "no such file")
+    except OSError as error:
+        if error.errno == errno.EXDEV:  # Linux checks this before it looks for the file.
+            return True
+    return folder.is_mount()
 
 
 def _build(

@@ -2,13 +2,17 @@
 
 The migration is committed when the directory's ``identity.json`` equals that of the copy. Then the
 copy's bounds and sync mark are moved into place, the old database goes to ``db.migration/replaced``
-and the converted one to ``db``. The folder is deleted last. A kill may interrupt any step, and
-files may be lost before the next start, so one database is deleted only if the other is there.
+and the converted one to ``db``. The folder is deleted last.
+
+A kill may interrupt any step, and files may be lost or exchanged before the next start. So once the
+moves have begun, only the process that built the copy deletes a database. Any other one renames the
+folder, and leaves it to the operator.
 """
 
 import os
 import shutil
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +26,7 @@ from raftd.storage.data_dir import (
     DirectoryLock,
     check_data_dir,
     exists,
+    io_errors,
 )
 from raftd.storage.identity import (
     SIDE_IDENTITY,
@@ -36,11 +41,15 @@ from raftwire._folders import sync_dir
 from raftwire.errors import in_lines
 
 IDENTITY_FILE: Final = f"{SIDE_IDENTITY}.json"
+_KEPT_PREFIX: Final = f"{MIGRATION_DIR}.kept-"
 _BOUNDS_FILE: Final = f"{SIDE_BOUNDS}.json"
 
 
-def prepare(directory: Path) -> None:
+def prepare(directory: Path, *, just_built: bool = False) -> None:
     """Check a directory's format and finish a committed migration. Call this before locking it.
+
+    Args:
+        just_built: This process has made the conversion, so it may delete the old database.
 
     Raises:
         LaterFormat: A later release wrote it. Nothing was touched.
@@ -53,7 +62,7 @@ def prepare(directory: Path) -> None:
         check_data_dir(directory)
         lock = DirectoryLock(directory)
         try:
-            _complete(directory)
+            _complete(directory, just_built=just_built)
         except OSError as error:
             raise StoreWriteError(
                 f"the migrated data in {directory} could not be moved into place ({error}); repair"
@@ -74,7 +83,8 @@ def is_being_moved(directory: Path) -> bool:
         return False
     if _is_committed(directory):
         return True
-    if not os.path.exists(directory / REPLACED_DB / "CURRENT"):
+    is_in_place = os.path.exists(directory / DB_DIR) and not os.path.exists(folder / DB_DIR)
+    if is_in_place or not os.path.exists(directory / REPLACED_DB / "CURRENT"):
         return False
     raise IdentityError(
         in_lines(
@@ -87,12 +97,22 @@ def is_being_moved(directory: Path) -> bool:
     )
 
 
+def kept_folders(directory: Path) -> list[Path]:
+    """Return the folders that interrupted migrations have left for the operator to delete."""
+    return sorted(directory.glob(f"{_KEPT_PREFIX}*"))
+
+
 def discard(directory: Path) -> None:
-    """Delete an unfinished copy first: opening the old data may need its disk space."""
+    """Remove an unfinished copy first: opening the old data may need its disk space."""
     check_data_dir(directory)
     lock = DirectoryLock(directory)
     try:
-        if not _may_be_needed(directory):
+        if _may_be_needed(directory):
+            return
+        if _was_switching(directory / MIGRATION_DIR):
+            with io_errors(directory):
+                _keep(directory)
+        else:
             shutil.rmtree(directory / MIGRATION_DIR, ignore_errors=True)
     finally:
         lock.release()
@@ -112,6 +132,21 @@ def _may_be_needed(directory: Path) -> bool:
     return False
 
 
+def _was_switching(folder: Path) -> bool:
+    """Return whether the moves out of a copy have begun, and it still has a database."""
+    if any(os.path.exists(folder / name) for name in (f"{INITIALIZING}.json", _BOUNDS_FILE)):
+        return False
+    return any(
+        os.path.exists(folder / name / "CURRENT") for name in (DB_DIR, Path(REPLACED_DB).name)
+    )
+
+
+def _keep(directory: Path) -> None:
+    names = (directory / f"{_KEPT_PREFIX}{number}" for number in count(1))
+    os.rename(directory / MIGRATION_DIR, next(name for name in names if not exists(name)))
+    sync_dir(directory)
+
+
 def _is_committed(directory: Path) -> bool:
     built = _read(directory / MIGRATION_DIR / IDENTITY_FILE)
     return bool(built) and built == _read(directory / IDENTITY_FILE)
@@ -128,8 +163,8 @@ def _choice(directory: Path) -> str:
     )
 
 
-def _complete(directory: Path) -> None:
-    """Move the converted files into place and delete the old ones. Safe to repeat."""
+def _complete(directory: Path, *, just_built: bool) -> None:
+    """Move the converted files into place, and remove the folder. Safe to repeat."""
     folder, replaced = directory / MIGRATION_DIR, directory / REPLACED_DB
     if not _is_committed(directory):
         return  # Another process has already finished it.
@@ -146,9 +181,15 @@ def _complete(directory: Path) -> None:
         if source.exists():
             _move(directory, source, target)
             hit("migrate.moved")
-    # Delete the old database first: without the folder's identity file, this would not rerun.
+    if not just_built and _was_switching(folder):
+        _keep(directory)
+        hit("migrate.removed")
+        return
+    # From here on it is no database, so that no part of it is kept or put back.
+    with suppress(FileNotFoundError):
+        (replaced / "CURRENT").unlink()
+        sync_dir(replaced)
     shutil.rmtree(replaced, ignore_errors=True)
-    sync_dir(folder)
     hit("migrate.removed")
     shutil.rmtree(folder)
     sync_dir(directory)

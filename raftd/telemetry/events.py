@@ -123,6 +123,10 @@ _BY_KIND: Final = {
         "migrating data": "The data directory has an earlier format, and is being converted.",
         "migration progress": "The number of records converted so far.",
         "data migrated": "The data directory has the current format.",
+        "interrupted migration left a database": (
+            "A start has finished a migration that another process began, and has kept a database"
+            " in the folder that it names. Delete that once the node serves all its data."
+        ),
         "torn write dropped": "The WAL ended with an unreadable write, as after a power cut.",
         "log may be incomplete": "Acknowledged entries may be lost; its votes are restricted.",
         "log is complete": "The node has caught up with a leader, and votes as usual again.",

@@ -1,6 +1,7 @@
 """Real nodes on data of release 0.1a: kills, full disks, refusals, and whole clusters."""
 
 import asyncio
+import errno
 import json
 import random
 import shutil
@@ -19,11 +20,11 @@ from raftd.bootstrap import cluster_id_of
 from raftd.cli import main
 from raftd.legacy import directory
 from raftd.storage.data_dir import MIGRATION_DIR
-from raftd.storage.identity import LaterFormat, check_token, encode_json
-from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError
+from raftd.storage.identity import LaterFormat, check_token
+from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError, StoreWriteError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
-from tests.harness.processes import Cluster, environment, wait_for
+from tests.harness.processes import Cluster, environment, running_cluster, wait_for
 from tests.legacy.machines import Tally
 from tests.legacy.old_data import (
     OldLog,
@@ -281,16 +282,15 @@ def test_damage_to_the_old_database_after_the_commit_does_not_matter(lone, place
         assert_serves(node, lone[1])
 
 
-@pytest.mark.parametrize("moves", [3, 4])
 @pytest.mark.parametrize("choice", ["db", MIGRATION_DIR])
-def test_the_operator_chooses_if_a_backup_was_put_back_during_the_moves(lone, moves, choice):
+def test_the_operator_chooses_if_a_backup_was_put_back_between_the_two_moves(lone, choice):
     with Cluster(1, *KV) as cluster:
         node, folder = cluster[1], cluster[1].data_dir / MIGRATION_DIR
         shutil.copytree(lone[0], node.data_dir)
-        die_at(node, f"migrate.moved:{moves}")
-        shutil.rmtree(node.data_dir / "db", ignore_errors=True)
-        shutil.copytree(lone[0], node.data_dir, dirs_exist_ok=True)
-        (node.data_dir / "bounds.json").write_bytes(encode_json({}))  # It would refuse one choice.
+        die_at(node, "migrate.moved:3")
+        # With its bounds.json too, the earlier data would have to be salvaged.
+        without_bounds = shutil.ignore_patterns("bounds.json")
+        shutil.copytree(lone[0], node.data_dir, ignore=without_bounds, dirs_exist_ok=True)
         before = files(folder)
         node.start()
         assert node.wait() == 4
@@ -317,6 +317,88 @@ def test_the_old_database_can_replace_a_converted_one_that_has_lost_its_file_cur
         shutil.move(node.data_dir / "db", cluster.folder / "kept")
         cluster.start()
         assert_serves(node, lone[1])
+
+
+def contents(folder):
+    return {file.name: file.read_bytes() for file in folder.iterdir()}
+
+
+def kept_folders(node):
+    return sorted(node.data_dir.glob(f"{MIGRATION_DIR}*"))
+
+
+def test_only_the_process_that_converted_it_deletes_the_old_database(lone):
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, "migrate.removed")
+        cluster.start()
+        assert not kept_folders(node)
+        node.kill()
+        for count in (1, 2):  # The second time after a rollback.
+            shutil.rmtree(node.data_dir / "db")
+            shutil.copytree(lone[0], node.data_dir, dirs_exist_ok=True)
+            die_at(node, "migrate.committed")
+            old = contents(node.data_dir / "db")
+            cluster.start()
+            assert_serves(node, lone[1])
+            node.kill()
+            assert len(kept := kept_folders(node)) == count
+            assert contents(kept[-1] / "replaced") == old
+            assert str(kept[-1]) in node.last_lines(200)
+
+
+@pytest.mark.parametrize(
+    ("moves", "only_copy", "changed"),
+    [(4, "replaced", ()), (4, "replaced", ("identity.json",)), (2, "db", ("identity.json",))],
+)
+def test_another_database_does_not_cost_the_last_copy(lone, moves, only_copy, changed):
+    with running_cluster(1, *KV) as other, Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        other[1].kill()
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, f"migrate.moved:{moves}")
+        before = contents(node.data_dir / MIGRATION_DIR / only_copy)
+        shutil.rmtree(node.data_dir / "db")
+        for name in ("db", *changed):
+            (other[1].data_dir / name).rename(node.data_dir / name)
+        directory.open_store_blocking(node.data_dir, lambda _: None, lambda _: None).close()
+        (kept,) = kept_folders(node)
+        assert kept.name != MIGRATION_DIR
+        assert contents(kept / only_copy) == before
+
+
+def test_a_failure_to_delete_the_old_database_needs_no_operator(lone, monkeypatch):
+    def remove_only_the_identity(folder, ignore_errors=False):
+        if not ignore_errors:
+            (folder / "identity.json").unlink()
+            raise OSError(errno.EIO, "Input/output error")
+
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        with monkeypatch.context() as patch:
+            patch.setattr(shutil, "rmtree", remove_only_the_identity)
+            with pytest.raises(StoreWriteError):
+                directory.open_store_blocking(node.data_dir, lambda _: None, lambda _: None)
+        cluster.start()
+        assert_serves(node, lone[1])
+        assert not kept_folders(node)
+
+
+def test_a_bind_mount_is_refused_before_the_commit(lone):
+    with Cluster(1, *KV) as cluster:
+        node, db = cluster[1], cluster[1].data_dir / "db"
+        shutil.copytree(lone[0], node.data_dir)
+        if subprocess.run(["mount", "--bind", db, db], capture_output=True, check=False).returncode:
+            pytest.skip("mounting is not allowed")
+        try:
+            node.start()
+            assert node.wait() != 0
+            assert "is a link or a mount point" in node.last_lines(2)
+        finally:
+            subprocess.run(["umount", "-l", db], check=True)
+        assert json.loads((node.data_dir / "identity.json").read_bytes())["format"] == 1
 
 
 def test_an_empty_folder_between_the_two_moves_is_replaced(lone):
