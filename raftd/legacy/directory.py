@@ -10,7 +10,6 @@ releases refuse, and the next process to open it moves the converted files into 
 import asyncio
 import errno
 import os
-import shutil
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
@@ -23,7 +22,7 @@ from raftd.legacy import layout
 from raftd.legacy.convert import RECORD_BYTES, STEP_BYTES, Conversion, Progress
 from raftd.legacy.replay import mark
 from raftd.legacy.state import CLOCK_MARK, CLUSTER_VERSION, InheritedState, upgraded
-from raftd.legacy.switch import IDENTITY_FILE, discard, kept_folders, prepare
+from raftd.legacy.switch import IDENTITY_FILE, delete_copy, discard, kept_folders, prepare
 from raftd.storage import keys
 from raftd.storage.bounds import Bounds, save_bounds
 from raftd.storage.data_dir import (
@@ -59,10 +58,12 @@ Check = Callable[[LogStore], None]
 
 async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
     """Open a data directory of any release for writing. A migration yields to the event loop."""
-    kv = _open(directory)
-    for folder in kept_folders(directory):
-        advice = "delete it once the node serves all its data"
-        log.warning("interrupted migration left a database", folder=str(folder), advice=advice)
+    try:
+        kv = _open(directory)
+    finally:  # The opening may have failed for lack of the space that they take.
+        for folder in kept_folders(directory):
+            advice = "delete it once the node serves all its data; on a full disk, move it away"
+            log.warning("interrupted migration left a database", folder=str(folder), advice=advice)
     if not is_earlier(kv):
         return kv
     started = reported = time.monotonic()
@@ -205,7 +206,7 @@ def _build(
             target.side_delete(SIDE_INITIALIZING)
         sync_dir(directory)
     except BaseException as error:
-        shutil.rmtree(folder, ignore_errors=True)
+        delete_copy(folder)
         if isinstance(error, OSError | StoreWriteError | StoreReadError | DataDirError):
             needed = 2 * bytes_in(directory / DB_DIR)
             raise StoreWriteError(

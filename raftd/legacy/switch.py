@@ -9,6 +9,8 @@ moves have begun, only the process that built the copy deletes a database. Any o
 folder, and leaves it to the operator.
 """
 
+import errno
+import glob
 import os
 import shutil
 from contextlib import suppress
@@ -64,9 +66,15 @@ def prepare(directory: Path, *, just_built: bool = False) -> None:
         try:
             _complete(directory, just_built=just_built)
         except OSError as error:
+            advice = "repair the disk or free space on it"
+            if error.errno in (errno.EXDEV, errno.EBUSY):
+                advice = (
+                    f"{error.filename} is a mount point or in a lower layer of an overlay; replace"
+                    " it with a copy (cp -a) of the same name"
+                )
             raise StoreWriteError(
-                f"the migrated data in {directory} could not be moved into place ({error}); repair"
-                " the disk or free space on it, then try again"
+                f"the migrated data in {directory} could not be moved into place ({error});"
+                f" {advice}, then try again"
             ) from error
         finally:
             lock.release()
@@ -99,7 +107,8 @@ def is_being_moved(directory: Path) -> bool:
 
 def kept_folders(directory: Path) -> list[Path]:
     """Return the folders that interrupted migrations have left for the operator to delete."""
-    return sorted(directory.glob(f"{_KEPT_PREFIX}*"))
+    # Unlike `Path.glob`, this raises no error that could hide the one of a failed start.
+    return sorted(directory / name for name in glob.glob(f"{_KEPT_PREFIX}*", root_dir=directory))
 
 
 def discard(directory: Path) -> None:
@@ -113,9 +122,17 @@ def discard(directory: Path) -> None:
             with io_errors(directory):
                 _keep(directory)
         else:
-            shutil.rmtree(directory / MIGRATION_DIR, ignore_errors=True)
+            delete_copy(directory / MIGRATION_DIR)
     finally:
         lock.release()
+
+
+def delete_copy(folder: Path) -> None:
+    """Delete an uncommitted copy, so that no remains of it are taken for a database to keep."""
+    with suppress(OSError):
+        (folder / DB_DIR / "CURRENT").unlink()
+        sync_dir(folder / DB_DIR)
+    shutil.rmtree(folder, ignore_errors=True)
 
 
 def _may_be_needed(directory: Path) -> bool:
@@ -191,7 +208,10 @@ def _complete(directory: Path, *, just_built: bool) -> None:
         sync_dir(replaced)
     shutil.rmtree(replaced, ignore_errors=True)
     hit("migrate.removed")
-    shutil.rmtree(folder)
+    try:
+        shutil.rmtree(folder)
+    except OSError:  # A file that cannot be deleted must not stop every start.
+        _keep(directory)
     sync_dir(directory)
 
 

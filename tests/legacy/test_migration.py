@@ -18,10 +18,10 @@ from raftctl.ports import free_port
 from raftd import failpoints
 from raftd.bootstrap import cluster_id_of
 from raftd.cli import main
-from raftd.legacy import directory
+from raftd.legacy import directory, switch
 from raftd.storage.data_dir import MIGRATION_DIR
 from raftd.storage.identity import LaterFormat, check_token
-from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError, StoreWriteError
+from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster, environment, running_cluster, wait_for
@@ -379,26 +379,64 @@ def test_a_failure_to_delete_the_old_database_needs_no_operator(lone, monkeypatc
         shutil.copytree(lone[0], node.data_dir)
         with monkeypatch.context() as patch:
             patch.setattr(shutil, "rmtree", remove_only_the_identity)
-            with pytest.raises(StoreWriteError):
-                directory.open_store_blocking(node.data_dir, lambda _: None, lambda _: None)
+            directory.open_store_blocking(node.data_dir, lambda _: None, lambda _: None).close()
+        cluster.start()
+        assert_serves(node, lone[1])
+        assert [folder.name for folder in kept_folders(node)] == [f"{MIGRATION_DIR}.kept-1"]
+
+
+def test_a_start_that_fails_names_the_kept_database_which_can_be_put_back(lone):
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, "migrate.moved:4")
+        for table in node.data_dir.glob("db/*.sst"):
+            table.unlink()
+        node.start()
+        assert node.wait() == 9
+        (kept,) = kept_folders(node)
+        assert str(kept) in node.last_lines()
+        shutil.move(node.data_dir / "db", cluster.folder / "damaged")
+        shutil.copytree(kept / "replaced", node.data_dir / "db")
+        cluster.start()
+        assert_serves(node, lone[1])
+
+
+def test_the_remains_of_an_uncommitted_copy_are_not_kept(lone, monkeypatch):
+    def remove_only_the_bounds(folder, ignore_errors):
+        (folder / "bounds.json").unlink()
+
+    with Cluster(1, *KV) as cluster:
+        node = cluster[1]
+        shutil.copytree(lone[0], node.data_dir)
+        die_at(node, "migrate.built")
+        with monkeypatch.context() as patch:
+            patch.setattr(shutil, "rmtree", remove_only_the_bounds)
+            switch.discard(node.data_dir)
         cluster.start()
         assert_serves(node, lone[1])
         assert not kept_folders(node)
 
 
-def test_a_bind_mount_is_refused_before_the_commit(lone):
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_a_bind_mount_is_named_and_refused_before_the_commit(lone, is_committed):
     with Cluster(1, *KV) as cluster:
         node, db = cluster[1], cluster[1].data_dir / "db"
         shutil.copytree(lone[0], node.data_dir)
+        if is_committed:  # As by an earlier release.
+            die_at(node, "migrate.committed")
         if subprocess.run(["mount", "--bind", db, db], capture_output=True, check=False).returncode:
             pytest.skip("mounting is not allowed")
         try:
             node.start()
             assert node.wait() != 0
-            assert "is a link or a mount point" in node.last_lines(2)
+            assert "a mount point" in node.last_lines(2)
         finally:
             subprocess.run(["umount", "-l", db], check=True)
-        assert json.loads((node.data_dir / "identity.json").read_bytes())["format"] == 1
+        side = json.loads((node.data_dir / "identity.json").read_bytes())
+        assert side["format"] == (2 if is_committed else 1)
+        cluster.start()
+        assert_serves(node, lone[1])
 
 
 def test_an_empty_folder_between_the_two_moves_is_replaced(lone):
