@@ -40,6 +40,7 @@ from raftd.storage.kvstore import (
     CorruptionError,
     DataDirError,
     KeyValueStore,
+    LockedError,
     StoreReadError,
     StoreWriteError,
 )
@@ -60,10 +61,12 @@ async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
     """Open a data directory of any release for writing. A migration yields to the event loop."""
     try:
         kv = _open(directory)
-    finally:  # The opening may have failed for lack of the space that they take.
-        for folder in kept_folders(directory):
-            advice = "delete it once the node serves all its data; on a full disk, move it away"
-            log.warning("interrupted migration left a database", folder=str(folder), advice=advice)
+    except LockedError:  # The holder has named them, and an embedded node retries.
+        raise
+    except Exception:  # The opening may have failed for lack of the space that they take.
+        _name_kept(directory, log)
+        raise
+    _name_kept(directory, log)
     if not is_earlier(kv):
         return kv
     started = reported = time.monotonic()
@@ -77,6 +80,12 @@ async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
             await asyncio.sleep(0)
     log.info("data migrated", seconds=round(time.monotonic() - started, 1))
     return _open(directory, just_built=True)
+
+
+def _name_kept(directory: Path, log: Log) -> None:
+    for folder in kept_folders(directory):
+        advice = "delete it once the node serves all its data; on a full disk, move it away"
+        log.warning("interrupted migration left a database", folder=str(folder), advice=advice)
 
 
 def open_store_blocking(

@@ -69,8 +69,9 @@ def prepare(directory: Path, *, just_built: bool = False) -> None:
             advice = "repair the disk or free space on it"
             if error.errno in (errno.EXDEV, errno.EBUSY):
                 advice = (
-                    f"{error.filename} is a mount point or in a lower layer of an overlay; replace"
-                    " it with a copy (cp -a) of the same name"
+                    f"{directory / DB_DIR} or {directory / MIGRATION_DIR} is a mount point, a link"
+                    " or in a lower layer of an overlay; copy it (cp -a), unmount or remove it, and"
+                    " give the copy its name"
                 )
             raise StoreWriteError(
                 f"the migrated data in {directory} could not be moved into place ({error});"
@@ -202,15 +203,15 @@ def _complete(directory: Path, *, just_built: bool) -> None:
         _keep(directory)
         hit("migrate.removed")
         return
-    # From here on it is no database, so that no part of it is kept or put back.
-    with suppress(FileNotFoundError):
-        (replaced / "CURRENT").unlink()
-        sync_dir(replaced)
-    shutil.rmtree(replaced, ignore_errors=True)
-    hit("migrate.removed")
     try:
+        # From here on it is no database, so that no part of it is kept or put back.
+        with suppress(FileNotFoundError):
+            (replaced / "CURRENT").unlink()
+            sync_dir(replaced)
+        shutil.rmtree(replaced, ignore_errors=True)
+        hit("migrate.removed")
         shutil.rmtree(folder)
-    except OSError:  # A file that cannot be deleted must not stop every start.
+    except OSError:  # A file that cannot be deleted must not stop a start.
         _keep(directory)
     sync_dir(directory)
 

@@ -9,6 +9,8 @@ import signal
 import subprocess
 import sys
 from contextlib import closing
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -21,7 +23,7 @@ from raftd.cli import main
 from raftd.legacy import directory, switch
 from raftd.storage.data_dir import MIGRATION_DIR
 from raftd.storage.identity import LaterFormat, check_token
-from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError
+from raftd.storage.kvstore import ColumnFamily, CorruptionError, DataDirError, LockedError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
 from tests.harness.processes import Cluster, environment, running_cluster, wait_for
@@ -400,6 +402,28 @@ def test_a_start_that_fails_names_the_kept_database_which_can_be_put_back(lone):
         shutil.copytree(kept / "replaced", node.data_dir / "db")
         cluster.start()
         assert_serves(node, lone[1])
+
+
+def test_waiting_for_the_directory_does_not_repeat_the_warning(lone, tmp_path):
+    data_dir = shutil.copytree(lone[0], tmp_path / "1")
+    (data_dir / f"{MIGRATION_DIR}.kept-1").mkdir()
+    log = Mock()
+    with closing(RocksStore.open(data_dir)), pytest.raises(LockedError):
+        asyncio.run(directory.open_store(data_dir, lambda _: None, log))
+    assert not log.warning.called
+
+
+def test_an_old_database_that_cannot_be_deleted_at_all_is_kept(lone, tmp_path, monkeypatch):
+    def unlink(path, *, missing_ok=False, unlink=Path.unlink):
+        if path.parent.name == "replaced":
+            raise OSError(errno.EIO, "Input/output error")
+        unlink(path, missing_ok=missing_ok)
+
+    data_dir = shutil.copytree(lone[0], tmp_path / "1")
+    monkeypatch.setattr(Path, "unlink", unlink)
+    directory.open_store_blocking(data_dir, lambda _: None, lambda _: None).close()
+    assert (data_dir / f"{MIGRATION_DIR}.kept-1/replaced/CURRENT").exists()
+    assert not is_earlier(data_dir)
 
 
 def test_the_remains_of_an_uncommitted_copy_are_not_kept(lone, monkeypatch):
