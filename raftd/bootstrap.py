@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from raft.eraftpb import ConfState
 from raftd.config.daemon_config import DaemonConfig
@@ -250,7 +250,7 @@ def _initialize(
 ) -> LogStore:
     kv = RocksStore.create(directory)
     try:
-        for path in set_aside(directory, identity.cluster_id):
+        for path in set_aside(kv.data_dir, identity.cluster_id):
             log.warning("snapshot of lost data kept", file=str(path))
         store = initialize(kv)
         check_token(kv, config.cluster_token)
@@ -287,9 +287,10 @@ async def open_member(
     """
     incarnation = (int.from_bytes(os.urandom(8)) >> 11) or 1  # 53 bits: exact in JSON.
     store = await _open_data(config, incarnation, security, log, machine_named)
+    data_dir = cast(RocksStore, store.kv).data_dir
     try:
-        with io_errors(_directory(config)):
-            close_to_group(_directory(config))
+        with io_errors(data_dir):
+            close_to_group(data_dir)
         machine = machine_named(store.identity.state_machine)
         before_loading(store)
         async with preloaded(store.kv, store.load_epoch(), {"": machine, **(machines or {})}):
@@ -297,6 +298,7 @@ async def open_member(
                 config,
                 store,
                 machine,
+                data_dir=data_dir,
                 incarnation=incarnation,
                 security=security,
                 log=log,

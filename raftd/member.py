@@ -66,6 +66,7 @@ class Member(Wiring):
     Args:
         store: Its data, open; closed by `close`.
         machine: The default state machine.
+        data_dir: Where ``store`` is. The path in the settings may lead elsewhere by now.
         machines: Named state machines beside it and those built in.
         on_failure: Called once with the error that stops the member; it must be closed then.
     """
@@ -76,6 +77,7 @@ class Member(Wiring):
         store: LogStore,
         machine: StateMachine,
         *,
+        data_dir: Path,
         incarnation: int,
         security: Security,
         log: Log,
@@ -87,7 +89,7 @@ class Member(Wiring):
         self.security = security
         self.started = loop.time()
         self.settings_problems: tuple[str, ...] = ()  # Why it would not start again.
-        self._data_dir = Path(config.data_dir).absolute()
+        self._data_dir = data_dir
         self._on_failure = on_failure
         self._hanging_up: asyncio.TimerHandle | None = None
         self._resting_index, self._rests_since = 0, math.inf
@@ -127,7 +129,13 @@ class Member(Wiring):
         node, threads = self.consensus, self._threads
         inherited = InheritedLog(node, self.store)
         self.snapshots = snapshots = Snapshots(
-            node, self._writer, self.witnesses, self.peers.dial_for_snapshot, threads, inherited
+            node,
+            self._writer,
+            self.witnesses,
+            self.peers.dial_for_snapshot,
+            threads,
+            inherited,
+            self._data_dir,
         )
         compaction = Compaction(
             node, self._writer, snapshots.needed_from, threads, inherited, snapshots.wanted_from

@@ -29,6 +29,7 @@ from raftd.storage.data_dir import (
     DB_DIR,
     MIGRATION_DIR,
     bytes_in,
+    without_links,
 )
 from raftd.storage.identity import (
     SIDE_IDENTITY,
@@ -79,7 +80,7 @@ async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
                 log.info("migration progress", **progress._asdict())
             await asyncio.sleep(0)
     log.info("data migrated", seconds=round(time.monotonic() - started, 1))
-    return _open(directory, just_built=True)
+    return _open(kv.data_dir, just_built=True)
 
 
 def _name_kept(directory: Path, log: Log) -> None:
@@ -98,7 +99,7 @@ def open_store_blocking(
     with closing(_migrate(kv, check)) as steps:
         for progress in steps:
             report(progress)
-    return _open(directory, just_built=True)
+    return _open(kv.data_dir, just_built=True)
 
 
 def is_earlier(kv: KeyValueStore) -> bool:
@@ -147,9 +148,10 @@ def _marked(record: tuple[bytes, bytes]) -> tuple[bytes, bytes]:
 
 
 def _open(directory: Path, *, just_built: bool = False) -> RocksStore:
-    prepare(directory, just_built=just_built)
-    if (directory / MIGRATION_DIR).exists():
-        discard(directory)
+    real = without_links(directory)
+    prepare(real, just_built=just_built)
+    if (real / MIGRATION_DIR).exists():
+        discard(real)
     kv = RocksStore.open(directory)
     try:
         is_earlier(kv)  # Read here, where the store can still be closed on an error.

@@ -89,7 +89,7 @@ def apply(arguments: Arguments) -> Result:
         kv.close()
     # The new cluster would refuse snapshots of the old one. But one may have later writes than the
     # survivor, or the right state where its own is wrong, and the backup has the database only.
-    kept = set_aside_all(path, bytes.fromhex(plan.old_cluster_id))
+    kept = set_aside_all(kv.data_dir, bytes.fromhex(plan.old_cluster_id))
     return {
         "id": plan.node_id,
         "cluster_id": plan.new_cluster_id,

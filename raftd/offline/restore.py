@@ -8,7 +8,6 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import replace
-from pathlib import Path
 from typing import BinaryIO
 
 from raft.eraftpb import ConfState
@@ -41,7 +40,7 @@ def run(arguments: Arguments) -> Result:
         origin = restore_origin(verified.sha256, cluster_id, peers, above)
         stream.seek(0)
         with closing(RocksStore.create(arguments["data_dir"])) as kv:
-            set_aside(Path(arguments["data_dir"]), cluster_id, header.index)
+            set_aside(kv.data_dir, cluster_id, header.index)
             pending = TimelineState(origin, above)
             progress = Progress("bytes restored", verified.size)
             restore(kv, stream, identity, peers, pending, progress, conversion_progress()).close()

@@ -69,7 +69,7 @@ def run(arguments: Arguments) -> Result:
         size = bytes_in(source / DB_DIR)
         with (
             closing(RocksStore.create(target)) as kv,
-            _work_dir(target) as work,
+            _work_dir(kv.data_dir) as work,
             closing(DamagedStore(source, work, Progress("bytes copied", size))) as damaged,
         ):
             salvage = _Salvage(source, damaged)

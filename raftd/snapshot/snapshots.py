@@ -4,7 +4,6 @@ The state is durable without snapshots. One is created only when a member needs 
 periodically if configured.
 """
 
-import os
 from collections.abc import Iterable
 from functools import partial
 from itertools import filterfalse
@@ -50,10 +49,11 @@ class Snapshots:
         dial: Dial,
         threads: Threads,
         inherited: InheritedLog,
+        data_dir: Path,
     ) -> None:
         self._node, self._witnesses = node, witnesses
         self._store, self._applier = replica.store, replica.applier
-        directory = Path(os.path.abspath(node.config.data_dir)) / SNAPSHOTS_DIR
+        directory = data_dir / SNAPSHOTS_DIR
         cluster_id = self._store.identity.cluster_id
         self.files = files = SnapshotStore(directory, node.config.snapshot_keep, cluster_id)
         for path in files.damaged:

@@ -137,6 +137,21 @@ def check_name(data_dir: Path) -> None:
         ) from None
 
 
+def without_links(folder: Path) -> Path:
+    """Return the path of a folder without symbolic links, or ``folder`` if that is unusable.
+
+    A writer opens and deletes files by their paths for as long as it runs. If a link on the way
+    changed, as in a deployment, it would spread them over two directories and damage both.
+    """
+    try:
+        real = Path(os.path.realpath(folder))
+        check_name(real)
+        # The text of a link in /proc may name a folder of another mount namespace.
+        return real if real.samefile(folder) else folder
+    except (OSError, DataDirError):
+        return folder
+
+
 def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:
     """Raise DataDirError unless the directory is usable and safe from other users.
 

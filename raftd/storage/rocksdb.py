@@ -46,6 +46,7 @@ from raftd.storage.data_dir import (
     read_file,
     refuse_linked_db,
     require_link_targets,
+    without_links,
     write_file,
 )
 from raftd.storage.group_volume import share_with_group
@@ -148,7 +149,7 @@ class RocksStore:
     ) -> None:
         """Use ``create``, ``open`` or ``open_read_only``; without ``lock`` it is only read."""
         self.data_dir = data_dir
-        self._db_path = data_dir / DB_DIR
+        self._db_path = data_dir / DB_DIR if lock is None else without_links(data_dir / DB_DIR)
         self._lock = lock
         self._read_only = read_only = lock is None
         self.failure: StoreWriteError | None = None
@@ -221,6 +222,7 @@ class RocksStore:
                 f"data directory {path} cannot be created ({error.strerror}); the node has"
                 f" nowhere to keep its log; {advice}"
             ) from error
+        path = without_links(path)
         with _locked(path) as lock:
             if is_initialized(path):
                 raise DataDirError(
@@ -229,7 +231,7 @@ class RocksStore:
                     " --data-dir; do not delete it: it may have the newest data"
                 )
             refuse_linked_db(path)
-            sync_parents(path)
+            sync_parents(Path(data_dir))
             write_file(path, INITIALIZING, b"{}\n")
             for name in ("identity", SIDE_INCOMPLETE, SIDE_GROWTH, SIDE_REFUSED):
                 (path / f"{name}.json").unlink(missing_ok=True)
@@ -252,12 +254,12 @@ class RocksStore:
             LockedError: Another process uses the directory or its database.
             StoreReadError: The system refused a call.
         """
-        path = Path(data_dir)
+        path = without_links(Path(data_dir))
         with _locked(path) as lock:
             cls.require_database(path)
             lock.add_database(path)
             refuse_damaged(path)
-            sync_parents(path)
+            sync_parents(Path(data_dir))
             return cls(path, lock, verdict=_sound_verdict(path))
 
     @classmethod

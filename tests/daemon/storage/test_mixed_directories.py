@@ -227,17 +227,6 @@ def test_a_second_store_of_the_same_process_is_refused(cluster, monkeypatch, way
     assert_serves(cluster)
 
 
-def test_a_store_keeps_its_database_when_the_link_to_its_directory_changes(cluster):
-    other = shutil.copytree(cluster[1].data_dir, cluster.folder / "other")
-    current = cluster.folder / "current"
-    current.symlink_to(cluster[1].data_dir)
-    with closing(RocksStore.open(current)) as first:
-        current.unlink()
-        current.symlink_to(other)
-        with closing(RocksStore.open(other)) as second:
-            assert second.position().sequence == first.position().sequence
-
-
 def test_a_repeated_recovery_refuses_a_copy_that_was_recovered_and_has_run(cluster):
     node, plan = cluster[1], plan_for(cluster)
     apply = "recover", "apply", plan, "--yes", "--no-backup", "--data-dir"

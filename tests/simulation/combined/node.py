@@ -114,7 +114,6 @@ class FullNode(EngineNode):
 
     def adjust(self, config):
         config.max_cluster_version = self.world.held_version
-        config.data_dir = str(self.world.folder / str(self.id))
         (self.world.folder / str(self.id)).mkdir(exist_ok=True)
         config.snapshot_keep, config.snapshot_bytes, config.snapshot_rate = 2, 0, 0
         config.compact_trailing = 10
@@ -133,8 +132,9 @@ class FullNode(EngineNode):
         if self.id % 2 and "handicaps" in self.world.settings.mechanisms:
             replica._clock = count(step=_SLOW_ENTRY_SECONDS).__next__
         node = self.consensus
+        inherited, data_dir = InheritedLog(node, self.store), self.world.folder / str(self.id)
         self.snapshots = Snapshots(
-            node, replica, self.witnesses, self._dial, _Threads(), InheritedLog(node, self.store)
+            node, replica, self.witnesses, self._dial, _Threads(), inherited, data_dir
         )
         return self, (self.snapshots.consider,)
 

@@ -14,13 +14,13 @@ from tests.unit.raftd.snapshot.test_snapshot import made, node as stored_node
 def test_only_the_last_transfer_releases_the_file(tmp_path, monkeypatch, is_replaced):
     monkeypatch.setattr("raftd.snapshot.snapshots.SnapshotMaker", mock.Mock())
     store, applier = stored_node()
-    node = mock.Mock(id=1, config=mock.Mock(data_dir=tmp_path, snapshot_keep=1))
+    node = mock.Mock(id=1, config=mock.Mock(snapshot_keep=1))
     witnesses = mock.Mock(confirmed=applier.index)
     node.cluster.outvoted_at = node.loop.time.return_value = witnesses.standing.copied_at = 0
 
     async def run():
         replica = mock.Mock(store=store, applier=applier)
-        source = Snapshots(node, replica, witnesses, mock.Mock(), mock.Mock(), mock.Mock())
+        source = Snapshots(node, replica, witnesses, *[mock.Mock()] * 3, tmp_path)
         file, results = made(source.files, store, applier), asyncio.Queue()
         source.fresh = source.compared = mock.AsyncMock(return_value=file)
         source._sender.transfer = lambda *_, repair: results.get()

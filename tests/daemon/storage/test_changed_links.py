@@ -1,0 +1,95 @@
+"""A node stays with the directory that it has locked, though a link to it is changed."""
+
+import os
+import shutil
+from contextlib import closing
+
+import pytest
+
+from raftd.storage.kvstore import ColumnFamily
+from raftd.storage.rocksdb import RocksStore
+from tests.harness.ctl import raftctl
+from tests.harness.processes import running_cluster
+
+
+@pytest.fixture
+def cluster():
+    with running_cluster(1, "--state-machine", "kv") as cluster:
+        with cluster[1].client(30.0) as client:
+            client.kv.put("key", "earlier")
+        cluster[1].kill()
+        yield cluster
+
+
+def contents(folder):
+    return {file: file.read_bytes() for file in folder.rglob("*") if file.is_file()}
+
+
+def lead(link, target):
+    link.unlink()
+    link.symlink_to(target)
+
+
+def behind_link(path):
+    """Put a link in the place of a folder; return the folder and a copy of it."""
+    own = path.rename(path.with_name("own"))
+    path.symlink_to(own)
+    return own, shutil.copytree(own, path.with_name("other"))
+
+
+def write_and_flush(store):
+    batch = store.new_batch()
+    batch.put(ColumnFamily.META, b"test", b"later")
+    store.write(batch)
+    store.flush()
+
+
+@pytest.mark.parametrize("linked", ["", "db"])
+def test_a_node_leaves_the_new_target_of_a_link_alone(cluster, linked):
+    node = cluster[1]
+    link = node.data_dir / linked
+    own, other = behind_link(link)
+    before = contents(other)
+    cluster.start()
+    lead(link, other)
+    with node.client(30.0) as client:
+        for number in range(80):  # More than a memtable holds.
+            client.kv.put(f"large/{number}", os.urandom(500_000))
+        client.kv.put("key", "later")
+    raftctl("-s", node.socket, "snapshot", "create")
+    assert node.terminate() == 0
+    assert contents(other) == before
+    lead(link, own)
+    cluster.start()
+    with node.client(30.0) as client:
+        assert client.kv.get("key").value == b"later"
+
+
+def test_a_new_store_leaves_the_new_target_of_a_link_alone(tmp_path):
+    (link := tmp_path / "current").mkdir()
+    own, other = behind_link(link)
+    with closing(RocksStore.create(link / "data")) as store:
+        lead(link, other)
+        write_and_flush(store)
+        store.side_delete("initializing")
+    assert not list(other.iterdir())
+    with closing(RocksStore.open(own / "data")) as store:
+        assert store.get(ColumnFamily.META, b"test") == b"later"
+
+
+def test_the_new_target_of_a_link_can_be_opened_beside_the_former_one(cluster):
+    link = cluster[1].data_dir
+    _, other = behind_link(link)
+    with closing(RocksStore.open(link)) as first:
+        lead(link, other)
+        write_and_flush(first)
+        with closing(RocksStore.open(link)) as second:
+            assert second.position().sequence == first.recovered.sequence
+
+
+def test_a_link_still_leads_to_a_directory_whose_name_is_not_utf8(cluster):
+    node = cluster[1]
+    node.data_dir.symlink_to(node.data_dir.rename(cluster.folder / os.fsdecode(b"\xff")))
+    cluster.start()
+    with node.client(30.0) as client:
+        assert client.kv.get("key").value == b"earlier"
