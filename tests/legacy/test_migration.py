@@ -56,6 +56,14 @@ def lone(old_source, tmp_path_factory):
     return folder / "1", write_members(old_source, folder, "kv", log, members, {1: "127.0.0.1:1"})
 
 
+@pytest.fixture
+def cluster(lone):
+    """A stopped node with the data of 0.1a."""
+    with Cluster(1, *KV) as cluster:
+        shutil.copytree(lone[0], cluster[1].data_dir)
+        yield cluster
+
+
 def old_release_opens(old_source, data_dir):
     job = json.dumps({"data_dir": str(data_dir)})
     command = [sys.executable, "-P", "-m", "raftd.offline", "check"]
@@ -93,45 +101,43 @@ STEPS = [
 """Places in the order in which restarts reach them, and whether 0.1a can still be started."""
 
 
-def test_a_migration_survives_a_kill_at_each_step(lone):
+def test_a_migration_survives_a_kill_at_each_step(cluster, lone):
     assert {place.partition(":")[0] for place, _ in STEPS} == failpoints.MIGRATION.keys()
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        # To compare a token, the check opens the database.
-        with closing(RocksStore.open(node.data_dir)) as kv:
-            check_token(kv, "blue")
-        check = ["--check-config", "--id=1", *node.arguments]
-        check += [f"--data-dir={node.data_dir}", f"--admin-socket={node.socket}"]
-        for place, is_unchanged in STEPS:
-            die_at(node, place)
-            # The harness reaps late, and the check would take the zombie for a running node.
-            (node.data_dir / "LOCK").write_text("")
-            ran = CliRunner().invoke(main, [*check, "--cluster-token=blue"])
-            assert ran.exit_code == 0, ran.output
-            assert "no state machine" in CliRunner().invoke(main, [*check, *UNKNOWN]).output
-            if is_unchanged:
-                ran = CliRunner().invoke(main, [*check, "--cluster-token=red"])
-                assert "another --cluster-token" in ran.output, place
-        cluster.start()
-        assert_serves(node, lone[1])
-        assert not (node.data_dir / MIGRATION_DIR).exists()
+    node = cluster[1]
+    # To compare a token, the check opens the database.
+    with closing(RocksStore.open(node.data_dir)) as kv:
+        check_token(kv, "blue")
+    check = ["--check-config", "--id=1", *node.arguments]
+    check += [f"--data-dir={node.data_dir}", f"--admin-socket={node.socket}"]
+    for place, is_unchanged in STEPS:
+        die_at(node, place)
+        # The harness reaps late, and the check would take the zombie for a running node.
+        (node.data_dir / "LOCK").write_text("")
+        ran = CliRunner().invoke(main, [*check, "--cluster-token=blue"])
+        assert ran.exit_code == 0, ran.output
+        assert "no state machine" in CliRunner().invoke(main, [*check, *UNKNOWN]).output
+        if is_unchanged:
+            ran = CliRunner().invoke(main, [*check, "--cluster-token=red"])
+            assert "another --cluster-token" in ran.output, place
+    cluster.start()
+    assert_serves(node, lone[1])
+    assert not (node.data_dir / MIGRATION_DIR).exists()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("step", range(len(STEPS)))
-def test_after_a_kill_the_old_release_opens_the_data_or_refuses_its_format(lone, old_source, step):
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        for place, _ in STEPS[: step + 1]:
-            die_at(node, place)
-        side = json.loads((node.data_dir / "identity.json").read_bytes())
-        assert side["format"] == (1 if STEPS[step][1] else 2)
-        if (node.data_dir / "db").exists():
-            assert old_release_opens(old_source, node.data_dir) == STEPS[step][1]
-        cluster.start()
-        assert_serves(node, lone[1])
+def test_after_a_kill_the_old_release_opens_the_data_or_refuses_its_format(
+    cluster, lone, old_source, step
+):
+    node = cluster[1]
+    for place, _ in STEPS[: step + 1]:
+        die_at(node, place)
+    side = json.loads((node.data_dir / "identity.json").read_bytes())
+    assert side["format"] == (1 if STEPS[step][1] else 2)
+    if (node.data_dir / "db").exists():
+        assert old_release_opens(old_source, node.data_dir) == STEPS[step][1]
+    cluster.start()
+    assert_serves(node, lone[1])
 
 
 def test_a_full_disk_leaves_the_old_data(lone, old_source):
@@ -201,55 +207,55 @@ def test_damaged_old_data_is_not_migrated(lone, tmp_path):
     ("file", "contents"),
     [("identity.json", "{"), ("identity.json", None), ("db.migration/identity.json", None)],
 )
-def test_a_lost_identity_file_between_the_two_moves_costs_no_database(lone, file, contents):
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, "migrate.moved:3")
-        lost = node.data_dir / file
-        identity = lost.read_bytes()
-        lost.unlink()
-        if contents is not None:
-            lost.write_text(contents)
-        before = files(node.data_dir / "db.migration")
-        advice = "replace it with a copy of the other"
-        node.start()
-        assert node.wait() == 4
-        assert advice in node.last_lines()
-        (node.data_dir / "LOCK").write_text("")
-        node.start("--check-config")
-        assert node.wait() != 0
-        assert advice in node.last_lines(2)
-        assert advice in str(raftctl("offline", "check", "--data-dir", node.data_dir, expect=9))
-        with pytest.raises(DataDirError, match="holds a store already"):
-            RocksStore.create(node.data_dir)
-        assert files(node.data_dir / "db.migration") == before
-        lost.write_bytes(identity)
-        cluster.start()
-        assert_serves(node, lone[1])
+def test_a_lost_identity_file_between_the_two_moves_costs_no_database(
+    cluster, lone, file, contents
+):
+    node = cluster[1]
+    die_at(node, "migrate.moved:3")
+    lost = node.data_dir / file
+    identity = lost.read_bytes()
+    lost.unlink()
+    if contents is not None:
+        lost.write_text(contents)
+    before = files(node.data_dir / "db.migration")
+    advice = "replace it with a copy of the other"
+    node.start()
+    assert node.wait() == 4
+    assert advice in node.last_lines()
+    (node.data_dir / "LOCK").write_text("")
+    node.start("--check-config")
+    assert node.wait() != 0
+    assert advice in node.last_lines(2)
+    assert advice in str(raftctl("offline", "check", "--data-dir", node.data_dir, expect=9))
+    with pytest.raises(DataDirError, match="holds a store already"):
+        RocksStore.create(node.data_dir)
+    assert files(node.data_dir / "db.migration") == before
+    lost.write_bytes(identity)
+    cluster.start()
+    assert_serves(node, lone[1])
 
 
 @pytest.mark.parametrize("is_unfinished", [False, True])
-def test_a_database_created_between_the_two_moves_does_not_cost_the_older_one(lone, is_unfinished):
+def test_a_database_created_between_the_two_moves_does_not_cost_the_older_one(
+    cluster, lone, is_unfinished
+):
     """An earlier release bootstraps in such a directory if it has no identity file."""
-    with Cluster(1, *KV) as cluster:
-        node, folder = cluster[1], cluster[1].data_dir / MIGRATION_DIR
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, "migrate.moved:3")
-        shutil.copytree(lone[0] / "db", node.data_dir / "db")
-        (node.data_dir / "identity.json").unlink()
-        if is_unfinished:
-            (node.data_dir / "initializing.json").write_text("{}")
-        before = files(folder)
-        for _ in range(2):  # Also when only half of the advice was followed.
-            node.start()
-            assert node.wait() == 4
-            assert CHOOSE in node.last_lines(2)
-            assert files(folder) == before
-            shutil.copy(folder / "identity.json", node.data_dir)
-        shutil.move(node.data_dir / "db", cluster.folder / "later")
-        cluster.start()
-        assert_serves(node, lone[1])
+    node, folder = cluster[1], cluster[1].data_dir / MIGRATION_DIR
+    die_at(node, "migrate.moved:3")
+    shutil.copytree(lone[0] / "db", node.data_dir / "db")
+    (node.data_dir / "identity.json").unlink()
+    if is_unfinished:
+        (node.data_dir / "initializing.json").write_text("{}")
+    before = files(folder)
+    for _ in range(2):  # Also when only half of the advice was followed.
+        node.start()
+        assert node.wait() == 4
+        assert CHOOSE in node.last_lines(2)
+        assert files(folder) == before
+        shutil.copy(folder / "identity.json", node.data_dir)
+    shutil.move(node.data_dir / "db", cluster.folder / "later")
+    cluster.start()
+    assert_serves(node, lone[1])
 
 
 @pytest.mark.parametrize(
@@ -262,63 +268,55 @@ def test_a_database_created_between_the_two_moves_does_not_cost_the_older_one(lo
         ("moved:4", "db"),
     ],
 )
-def test_a_lost_converted_database_is_built_again(lone, place, lost):
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, f"migrate.{place}")
-        (node.data_dir / lost).rename(cluster.folder / "lost")
-        cluster.start()
-        assert_serves(node, lone[1])
-        assert not (node.data_dir / MIGRATION_DIR).exists()
+def test_a_lost_converted_database_is_built_again(cluster, lone, place, lost):
+    node = cluster[1]
+    die_at(node, f"migrate.{place}")
+    (node.data_dir / lost).rename(cluster.folder / "lost")
+    cluster.start()
+    assert_serves(node, lone[1])
+    assert not (node.data_dir / MIGRATION_DIR).exists()
 
 
 @pytest.mark.parametrize("place", ["committed", "moved:2"])
-def test_damage_to_the_old_database_after_the_commit_does_not_matter(lone, place):
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, f"migrate.{place}")
-        (node.data_dir / "db/CURRENT").write_bytes(b"")
-        cluster.start()
-        assert_serves(node, lone[1])
+def test_damage_to_the_old_database_after_the_commit_does_not_matter(cluster, lone, place):
+    node = cluster[1]
+    die_at(node, f"migrate.{place}")
+    (node.data_dir / "db/CURRENT").write_bytes(b"")
+    cluster.start()
+    assert_serves(node, lone[1])
 
 
 @pytest.mark.parametrize("choice", ["db", MIGRATION_DIR])
-def test_the_operator_chooses_if_a_backup_was_put_back_between_the_two_moves(lone, choice):
-    with Cluster(1, *KV) as cluster:
-        node, folder = cluster[1], cluster[1].data_dir / MIGRATION_DIR
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, "migrate.moved:3")
-        # With its bounds.json too, the earlier data would have to be salvaged.
-        without_bounds = shutil.ignore_patterns("bounds.json")
-        shutil.copytree(lone[0], node.data_dir, ignore=without_bounds, dirs_exist_ok=True)
-        before = files(folder)
-        node.start()
-        assert node.wait() == 4
-        assert CHOOSE in node.last_lines(2)
-        assert files(folder) == before
-        if choice == "db":
-            shutil.move(folder, cluster.folder / "kept")
-        else:
-            shutil.move(node.data_dir / "db", cluster.folder / "kept")
-            shutil.copy(folder / "identity.json", node.data_dir)
-        cluster.start()
-        assert_serves(node, lone[1])
-
-
-def test_the_old_database_can_replace_a_converted_one_that_has_lost_its_file_current(lone):
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, "migrate.moved:4")
-        (node.data_dir / "db/CURRENT").unlink()
-        node.start()
-        assert node.wait() == 4
-        assert CHOOSE in node.last_lines(2)
+def test_the_operator_chooses_if_a_backup_was_put_back_between_the_two_moves(cluster, lone, choice):
+    node, folder = cluster[1], cluster[1].data_dir / MIGRATION_DIR
+    die_at(node, "migrate.moved:3")
+    # With its bounds.json too, the earlier data would have to be salvaged.
+    without_bounds = shutil.ignore_patterns("bounds.json")
+    shutil.copytree(lone[0], node.data_dir, ignore=without_bounds, dirs_exist_ok=True)
+    before = files(folder)
+    node.start()
+    assert node.wait() == 4
+    assert CHOOSE in node.last_lines(2)
+    assert files(folder) == before
+    if choice == "db":
+        shutil.move(folder, cluster.folder / "kept")
+    else:
         shutil.move(node.data_dir / "db", cluster.folder / "kept")
-        cluster.start()
-        assert_serves(node, lone[1])
+        shutil.copy(folder / "identity.json", node.data_dir)
+    cluster.start()
+    assert_serves(node, lone[1])
+
+
+def test_the_old_database_can_replace_a_converted_one_that_has_lost_its_file_current(cluster, lone):
+    node = cluster[1]
+    die_at(node, "migrate.moved:4")
+    (node.data_dir / "db/CURRENT").unlink()
+    node.start()
+    assert node.wait() == 4
+    assert CHOOSE in node.last_lines(2)
+    shutil.move(node.data_dir / "db", cluster.folder / "kept")
+    cluster.start()
+    assert_serves(node, lone[1])
 
 
 def contents(folder):
@@ -329,25 +327,23 @@ def kept_folders(node):
     return sorted(node.data_dir.glob(f"{MIGRATION_DIR}*"))
 
 
-def test_only_the_process_that_converted_it_deletes_the_old_database(lone):
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, "migrate.removed")
+def test_only_the_process_that_converted_it_deletes_the_old_database(cluster, lone):
+    node = cluster[1]
+    die_at(node, "migrate.removed")
+    cluster.start()
+    assert not kept_folders(node)
+    node.kill()
+    for count in (1, 2):  # The second time after a rollback.
+        shutil.rmtree(node.data_dir / "db")
+        shutil.copytree(lone[0], node.data_dir, dirs_exist_ok=True)
+        die_at(node, "migrate.committed")
+        old = contents(node.data_dir / "db")
         cluster.start()
-        assert not kept_folders(node)
+        assert_serves(node, lone[1])
         node.kill()
-        for count in (1, 2):  # The second time after a rollback.
-            shutil.rmtree(node.data_dir / "db")
-            shutil.copytree(lone[0], node.data_dir, dirs_exist_ok=True)
-            die_at(node, "migrate.committed")
-            old = contents(node.data_dir / "db")
-            cluster.start()
-            assert_serves(node, lone[1])
-            node.kill()
-            assert len(kept := kept_folders(node)) == count
-            assert contents(kept[-1] / "replaced") == old
-            assert str(kept[-1]) in node.last_lines(200)
+        assert len(kept := kept_folders(node)) == count
+        assert contents(kept[-1] / "replaced") == old
+        assert str(kept[-1]) in node.last_lines(200)
 
 
 @pytest.mark.parametrize(
@@ -370,38 +366,34 @@ def test_another_database_does_not_cost_the_last_copy(lone, moves, only_copy, ch
         assert contents(kept / only_copy) == before
 
 
-def test_a_failure_to_delete_the_old_database_needs_no_operator(lone, monkeypatch):
+def test_a_failure_to_delete_the_old_database_needs_no_operator(cluster, lone, monkeypatch):
     def remove_only_the_identity(folder, ignore_errors=False):
         if not ignore_errors:
             (folder / "identity.json").unlink()
             raise OSError(errno.EIO, "Input/output error")
 
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        with monkeypatch.context() as patch:
-            patch.setattr(shutil, "rmtree", remove_only_the_identity)
-            directory.open_store_blocking(node.data_dir, lambda _: None, lambda _: None).close()
-        cluster.start()
-        assert_serves(node, lone[1])
-        assert [folder.name for folder in kept_folders(node)] == [f"{MIGRATION_DIR}.kept-1"]
+    node = cluster[1]
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "rmtree", remove_only_the_identity)
+        directory.open_store_blocking(node.data_dir, lambda _: None, lambda _: None).close()
+    cluster.start()
+    assert_serves(node, lone[1])
+    assert [folder.name for folder in kept_folders(node)] == [f"{MIGRATION_DIR}.kept-1"]
 
 
-def test_a_start_that_fails_names_the_kept_database_which_can_be_put_back(lone):
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, "migrate.moved:4")
-        for table in node.data_dir.glob("db/*.sst"):
-            table.unlink()
-        node.start()
-        assert node.wait() == 9
-        (kept,) = kept_folders(node)
-        assert str(kept) in node.last_lines()
-        shutil.move(node.data_dir / "db", cluster.folder / "damaged")
-        shutil.copytree(kept / "replaced", node.data_dir / "db")
-        cluster.start()
-        assert_serves(node, lone[1])
+def test_a_start_that_fails_names_the_kept_database_which_can_be_put_back(cluster, lone):
+    node = cluster[1]
+    die_at(node, "migrate.moved:4")
+    for table in node.data_dir.glob("db/*.sst"):
+        table.unlink()
+    node.start()
+    assert node.wait() == 9
+    (kept,) = kept_folders(node)
+    assert str(kept) in node.last_lines()
+    shutil.move(node.data_dir / "db", cluster.folder / "damaged")
+    shutil.copytree(kept / "replaced", node.data_dir / "db")
+    cluster.start()
+    assert_serves(node, lone[1])
 
 
 def test_waiting_for_the_directory_does_not_repeat_the_warning(lone, tmp_path):
@@ -426,94 +418,82 @@ def test_an_old_database_that_cannot_be_deleted_at_all_is_kept(lone, tmp_path, m
     assert not is_earlier(data_dir)
 
 
-def test_the_remains_of_an_uncommitted_copy_are_not_kept(lone, monkeypatch):
+def test_the_remains_of_an_uncommitted_copy_are_not_kept(cluster, lone, monkeypatch):
     def remove_only_the_bounds(folder, ignore_errors):
         (folder / "bounds.json").unlink()
 
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, "migrate.built")
-        with monkeypatch.context() as patch:
-            patch.setattr(shutil, "rmtree", remove_only_the_bounds)
-            switch.discard(node.data_dir)
-        cluster.start()
-        assert_serves(node, lone[1])
-        assert not kept_folders(node)
+    node = cluster[1]
+    die_at(node, "migrate.built")
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "rmtree", remove_only_the_bounds)
+        switch.discard(node.data_dir)
+    cluster.start()
+    assert_serves(node, lone[1])
+    assert not kept_folders(node)
 
 
 @pytest.mark.parametrize("is_committed", [False, True])
-def test_a_bind_mount_is_named_and_refused_before_the_commit(lone, is_committed):
-    with Cluster(1, *KV) as cluster:
-        node, db = cluster[1], cluster[1].data_dir / "db"
-        shutil.copytree(lone[0], node.data_dir)
-        if is_committed:  # As by an earlier release.
-            die_at(node, "migrate.committed")
-        if subprocess.run(["mount", "--bind", db, db], capture_output=True, check=False).returncode:
-            pytest.skip("mounting is not allowed")
-        try:
-            node.start()
-            assert node.wait() != 0
-            assert "a mount point" in node.last_lines(2)
-        finally:
-            subprocess.run(["umount", "-l", db], check=True)
-        side = json.loads((node.data_dir / "identity.json").read_bytes())
-        assert side["format"] == (2 if is_committed else 1)
-        cluster.start()
-        assert_serves(node, lone[1])
+def test_a_bind_mount_is_named_and_refused_before_the_commit(cluster, lone, is_committed):
+    node, db = cluster[1], cluster[1].data_dir / "db"
+    if is_committed:  # As by an earlier release.
+        die_at(node, "migrate.committed")
+    if subprocess.run(["mount", "--bind", db, db], capture_output=True, check=False).returncode:
+        pytest.skip("mounting is not allowed")
+    try:
+        node.start()
+        assert node.wait() != 0
+        assert "a mount point" in node.last_lines(2)
+    finally:
+        subprocess.run(["umount", "-l", db], check=True)
+    side = json.loads((node.data_dir / "identity.json").read_bytes())
+    assert side["format"] == (2 if is_committed else 1)
+    cluster.start()
+    assert_serves(node, lone[1])
 
 
-def test_an_empty_folder_between_the_two_moves_is_replaced(lone):
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, "migrate.moved:3")
-        (node.data_dir / "db").mkdir()
-        cluster.start()
-        assert_serves(node, lone[1])
+def test_an_empty_folder_between_the_two_moves_is_replaced(cluster, lone):
+    node = cluster[1]
+    die_at(node, "migrate.moved:3")
+    (node.data_dir / "db").mkdir()
+    cluster.start()
+    assert_serves(node, lone[1])
 
 
 @pytest.mark.parametrize("moves", [1, 2, 4])
-def test_a_refused_start_keeps_the_last_copy_of_the_identity_file(lone, moves):
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, f"migrate.moved:{moves}")
-        (node.data_dir / "identity.json").unlink()
-        node.start()
-        assert node.wait() != 0
-        shutil.copy(node.data_dir / MIGRATION_DIR / "identity.json", node.data_dir)
-        cluster.start()
-        assert_serves(node, lone[1])
+def test_a_refused_start_keeps_the_last_copy_of_the_identity_file(cluster, lone, moves):
+    node = cluster[1]
+    die_at(node, f"migrate.moved:{moves}")
+    (node.data_dir / "identity.json").unlink()
+    node.start()
+    assert node.wait() != 0
+    shutil.copy(node.data_dir / MIGRATION_DIR / "identity.json", node.data_dir)
+    cluster.start()
+    assert_serves(node, lone[1])
 
 
-def test_a_converted_copy_is_kept_if_the_old_database_is_gone(lone):
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, "migrate.built")
-        shutil.rmtree(node.data_dir / "db")
-        node.start()
-        assert node.wait() == 9
-        assert (node.data_dir / "db.migration/db/CURRENT").exists()
+def test_a_converted_copy_is_kept_if_the_old_database_is_gone(cluster):
+    node = cluster[1]
+    die_at(node, "migrate.built")
+    shutil.rmtree(node.data_dir / "db")
+    node.start()
+    assert node.wait() == 9
+    assert (node.data_dir / "db.migration/db/CURRENT").exists()
 
 
 @pytest.mark.long
-def test_the_remains_of_a_migration_do_not_replace_other_data(lone):
-    with Cluster(1, *KV) as cluster:
-        node = cluster[1]
-        shutil.copytree(lone[0], node.data_dir)
-        die_at(node, "migrate.committed")
-        shutil.rmtree(node.data_dir / "db")
-        for file in node.data_dir.glob("*.json"):
-            file.unlink()
+def test_the_remains_of_a_migration_do_not_replace_other_data(cluster):
+    node = cluster[1]
+    die_at(node, "migrate.committed")
+    shutil.rmtree(node.data_dir / "db")
+    for file in node.data_dir.glob("*.json"):
+        file.unlink()
+    cluster.start()
+    with node.client(30) as client:
+        client.kv.put("new", "cluster")
+        node.kill()
         cluster.start()
-        with node.client(30) as client:
-            client.kv.put("new", "cluster")
-            node.kill()
-            cluster.start()
-            assert [pair.key for pair in client.kv.range()] == [b"new"]
-        assert not (node.data_dir / MIGRATION_DIR).exists()
+        assert [pair.key for pair in client.kv.range()] == [b"new"]
+    assert not (node.data_dir / MIGRATION_DIR).exists()
 
 
 def test_a_later_format_is_refused_untouched():
