@@ -287,10 +287,10 @@ async def open_member(
     """
     incarnation = (int.from_bytes(os.urandom(8)) >> 11) or 1  # 53 bits: exact in JSON.
     store = await _open_data(config, incarnation, security, log, machine_named)
-    data_dir = cast(RocksStore, store.kv).data_dir
+    folders = cast(RocksStore, store.kv).folders
     try:
-        with io_errors(data_dir):
-            close_to_group(data_dir)
+        with io_errors(folders.data_dir):
+            close_to_group(folders.data_dir)
         machine = machine_named(store.identity.state_machine)
         before_loading(store)
         async with preloaded(store.kv, store.load_epoch(), {"": machine, **(machines or {})}):
@@ -298,7 +298,7 @@ async def open_member(
                 config,
                 store,
                 machine,
-                data_dir=data_dir,
+                folders=folders,
                 incarnation=incarnation,
                 security=security,
                 log=log,

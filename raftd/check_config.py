@@ -22,7 +22,9 @@ from raftd.state_machine.registry import UnknownStateMachine, create
 from raftd.storage import keys
 from raftd.storage.damage import refuse_damaged
 from raftd.storage.data_dir import (
+    DB_DIR,
     LOCK_FILE,
+    Folders,
     cannot_open,
     check_data_dir,
     check_name,
@@ -105,20 +107,31 @@ def _check_token(config: DaemonConfig, stored: bytes | None) -> Iterator[str]:
 
 
 def check_restart(
-    running: DaemonConfig, config: DaemonConfig, token: bytes | None, bound: Collection[str]
+    running: DaemonConfig,
+    config: DaemonConfig,
+    token: bytes | None,
+    folders: Folders,
+    bound: Collection[str],
 ) -> list[str]:
     """Return the problems that this process, which runs with ``running``, would have at a restart.
 
     It is called regularly, so it examines the data only if a setting about it has changed.
-    ``token`` is the `stored_token` of its data, and ``bound`` the addresses of its sockets.
+    ``token`` is the `stored_token` of its data, which is in ``folders``, and ``bound`` the
+    addresses of its sockets.
     """
     problems = check_environment(config)
-    if os.path.realpath(config.data_dir) != os.path.realpath(running.data_dir):
+    directory = Path(os.path.abspath(config.data_dir))
+    is_elsewhere = not _leads_to(directory, folders.data_dir)
+    if is_elsewhere and config.data_dir == running.data_dir:
+        problems.append(_changed_link(directory, folders.data_dir))
+    elif is_elsewhere:
         problems += _check_data(config, running=False)
         if not problems and not is_initialized(config.data_dir):
             problems.append(
-                f"--data-dir {config.data_dir} holds no data: the node has it in {running.data_dir}"
+                f"--data-dir {config.data_dir} holds no data: the node has it in {folders.data_dir}"
             )
+    elif not _leads_to(directory / DB_DIR, folders.db):
+        problems.append(_changed_link(directory / DB_DIR, folders.db))
     elif _claims_of(config) != _claims_of(running):
         problems += _check_data(config, running=True)
     problems += _check_token(config, token)
@@ -128,6 +141,17 @@ def check_restart(
         *check_ports(config, bound),
         *_check_process(config),
     ]
+
+
+def _leads_to(path: Path, folder: Path) -> bool:
+    return os.path.realpath(path) == os.path.realpath(folder)
+
+
+def _changed_link(path: Path, used: Path) -> str:
+    return (
+        f"{path} no longer leads to {used}, where the node writes, so the next start would lack"
+        " those writes; put the link back, or stop the node and then copy its data"
+    )
 
 
 def _claims_of(config: DaemonConfig) -> object:

@@ -225,7 +225,8 @@ class Daemon:
         self._reloader.cluster = member.duties
         watchdog = Watchdog(self.config, self._notifier, member, self.log)
         report = partial(setattr, member, "settings_problems")
-        next_start = NextStart(self.config, stored_token(member.store.kv), self.log, report)
+        token = stored_token(member.store.kv)
+        next_start = NextStart(self.config, token, member.folders, self.log, report)
         ports = self._set_up_services(member, admin, watchdog, next_start)
         self._reloader.on_reload = next_start.check_soon
         checking = self._loop.create_task(next_start.run(), name="next start")

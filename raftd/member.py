@@ -9,7 +9,6 @@ import math
 import random
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from pathlib import Path
 from time import perf_counter
 from typing import Final, Protocol
 
@@ -33,6 +32,7 @@ from raftd.snapshot.timeline import FirstStart
 from raftd.state_machine import StateMachine
 from raftd.state_machine.applier import Applier
 from raftd.storage.damage import record_failure
+from raftd.storage.data_dir import Folders
 from raftd.storage.log_store import LogStore
 from raftd.telemetry.backlog import Backlog
 from raftd.telemetry.logger import Log
@@ -66,7 +66,7 @@ class Member(Wiring):
     Args:
         store: Its data, open; closed by `close`.
         machine: The default state machine.
-        data_dir: Where ``store`` is. The path in the settings may lead elsewhere by now.
+        folders: Where ``store`` is.
         machines: Named state machines beside it and those built in.
         on_failure: Called once with the error that stops the member; it must be closed then.
     """
@@ -77,7 +77,7 @@ class Member(Wiring):
         store: LogStore,
         machine: StateMachine,
         *,
-        data_dir: Path,
+        folders: Folders,
         incarnation: int,
         security: Security,
         log: Log,
@@ -89,7 +89,7 @@ class Member(Wiring):
         self.security = security
         self.started = loop.time()
         self.settings_problems: tuple[str, ...] = ()  # Why it would not start again.
-        self._data_dir = data_dir
+        self.folders = folders
         self._on_failure = on_failure
         self._hanging_up: asyncio.TimerHandle | None = None
         self._resting_index, self._rests_since = 0, math.inf
@@ -135,7 +135,7 @@ class Member(Wiring):
             self.peers.dial_for_snapshot,
             threads,
             inherited,
-            self._data_dir,
+            self.folders.data_dir,
         )
         compaction = Compaction(
             node, self._writer, snapshots.needed_from, threads, inherited, snapshots.wanted_from
@@ -265,7 +265,7 @@ class Member(Wiring):
 
     def failed(self, error: BaseException) -> None:
         """The member must stop."""
-        record_failure(self._data_dir, error)
+        record_failure(self.folders.data_dir, error)
         # A program may close it much later, and the others would count on it until then. The delay
         # lets them get the refusals of the requests that they have forwarded.
         self._hanging_up = self.loop.call_later(self.config.heartbeat, self.peers.close)

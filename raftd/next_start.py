@@ -12,6 +12,7 @@ from typing import Final
 
 from raftd.check_config import check_restart
 from raftd.config.daemon_config import ConfigError, DaemonConfig
+from raftd.storage.data_dir import Folders
 from raftd.telemetry.logger import Log
 from raftd.transport.listen import bound_addresses
 from raftwire.errors import encodable
@@ -36,6 +37,7 @@ class NextStart:
         self,
         config: DaemonConfig,
         token: bytes | None,
+        folders: Folders,
         log: Log,
         report: Callable[[tuple[str, ...]], None],
     ) -> None:
@@ -43,7 +45,7 @@ class NextStart:
         # A pipe, as in --config <(...), cannot be read twice.
         self._file = config.file if config.file is not None and config.file.is_file() else None
         self._asked = asyncio.Event()
-        self._token = token
+        self._token, self._folders = token, folders
         self._checked = asyncio.Event()
         self._on_disk = config
 
@@ -103,7 +105,7 @@ class NextStart:
         """Return the settings on disk, if they can be read, and their problems."""
         try:
             found = running.read_again()
-            return found, check_restart(running, found, self._token, bound)
+            return found, check_restart(running, found, self._token, self._folders, bound)
         except ConfigError as error:
             return None, error.problems
         except Exception as error:  # As from a plug-in; it must not stop the node that runs.

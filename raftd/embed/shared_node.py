@@ -24,13 +24,14 @@ from raftd.objects.client import check_classes
 from raftd.objects.format import classes
 from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.state.link import CALL_TIMEOUT
-from raftd.storage.data_dir import DirectoryLock
+from raftd.storage.data_dir import DirectoryLock, without_links
 from raftd.storage.kvstore import LockedError
 from raftd.telemetry.logger import new_log
 from raftwire._transport._waits import Waits, new_rlock, run_uninterrupted, start_thread
 from raftwire.errors import AdminError, Code
 from raftwire.limits import SOCKET_PATH_BYTES_MAX
 
+_SOCKET_FILE: Final = "admin.sock"
 _POLL_SECONDS: Final = 0.1
 """Mean interval at which a process checks whether it must take over the node."""
 
@@ -74,8 +75,12 @@ class SharedNode(ClientMethods):
         **options: Unpack[NodeOptions],
     ) -> None:
         self.id = id
-        self._directory = Path(data_dir).absolute()
-        path = Path(admin_socket or self._directory / "admin.sock").absolute()
+        given = Path(os.path.abspath(data_dir))
+        # A standby must take over the data of the host, wherever a link leads by then.
+        self._directory = without_links(given)
+        path = Path(admin_socket or self._directory / _SOCKET_FILE).absolute()
+        if not admin_socket and len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
+            path = given / _SOCKET_FILE
         if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
             raise ValueError(
                 f"{path}: the path of a Unix socket has at most {SOCKET_PATH_BYTES_MAX} bytes; give"

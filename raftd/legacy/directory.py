@@ -80,7 +80,10 @@ async def open_store(directory: Path, check: Check, log: Log) -> RocksStore:
                 log.info("migration progress", **progress._asdict())
             await asyncio.sleep(0)
     log.info("data migrated", seconds=round(time.monotonic() - started, 1))
-    return _open(kv.data_dir, just_built=True)
+    try:
+        return _open(kv.data_dir, just_built=True)
+    finally:
+        _name_kept(kv.data_dir, log)
 
 
 def _name_kept(directory: Path, log: Log) -> None:

@@ -70,8 +70,8 @@ def prepare(directory: Path, *, just_built: bool = False) -> None:
             if error.errno in (errno.EXDEV, errno.EBUSY):
                 advice = (
                     f"{directory / DB_DIR} or {directory / MIGRATION_DIR} is a mount point, a link"
-                    " or in a lower layer of an overlay; copy it (cp -a), unmount or remove it, and"
-                    " give the copy its name"
+                    " or in a lower layer of an overlay; copy it (cp -aH), unmount and remove it,"
+                    " and give the copy its name"
                 )
             raise StoreWriteError(
                 f"the migrated data in {directory} could not be moved into place ({error});"

@@ -9,7 +9,7 @@ import sys
 import weakref
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftd.storage.group_volume import is_group_volume, share_with_group
 from raftd.storage.host_faults import explain
@@ -24,6 +24,15 @@ MIGRATION_DIR: Final = "db.migration"
 REPLACED_DB: Final = f"{MIGRATION_DIR}/replaced"
 """Where a migration puts the old database, just before the converted one takes its place."""
 _NO_LINKED_DB: Final = "a new database cannot be created behind a link, so remove it for a new node"
+_NAME_BYTES_MAX: Final = 255
+"""More than the path of any file inside a data directory adds to that of the directory."""
+
+
+class Folders(NamedTuple):
+    """Where an open store writes. The path in the settings may lead elsewhere by now."""
+
+    data_dir: Path
+    db: Path
 
 
 class DirectoryLock:
@@ -70,6 +79,14 @@ class DirectoryLock:
             raise LockedError(str(data_dir / DB_DIR), None) from None
         except OSError:
             pass  # Not every file system can lock a folder.
+
+    def require_database(self, data_dir: Path, db_path: Path) -> None:
+        """Raise DataDirError unless ``db_path`` is the folder that `add_database` has locked."""
+        if not os.path.samestat(os.fstat(self._db_fd), db_path.stat()):
+            raise DataDirError(
+                f"{data_dir / DB_DIR} was replaced while it was being opened; check that it leads"
+                " to this node's newest database, then try again"
+            )
 
     def _shares_database(self, other: "DirectoryLock") -> bool:
         """Compare RocksDB's lock files without opening them, which would release this process's."""
@@ -138,18 +155,20 @@ def check_name(data_dir: Path) -> None:
 
 
 def without_links(folder: Path) -> Path:
-    """Return the path of a folder without symbolic links, or ``folder`` if that is unusable.
+    """Return the real path of a folder, as far as it exists; ``folder`` if that path is unusable.
 
-    A writer opens and deletes files by their paths for as long as it runs. If a link on the way
-    changed, as in a deployment, it would spread them over two directories and damage both.
+    A writer opens and deletes files by their paths for as long as it runs. If a symbolic link on
+    the way changed, as in a deployment, it would spread them over two directories and damage both.
     """
-    try:
-        real = Path(os.path.realpath(folder))
+    found = next(filter(os.path.exists, (folder, *folder.parents)), folder)
+    with contextlib.suppress(OSError, DataDirError):
+        real = Path(os.path.realpath(found), folder.relative_to(found))
         check_name(real)
+        has_room = len(os.fsencode(real)) + _NAME_BYTES_MAX < os.pathconf(found, "PC_PATH_MAX")
         # The text of a link in /proc may name a folder of another mount namespace.
-        return real if real.samefile(folder) else folder
-    except (OSError, DataDirError):
-        return folder
+        if has_room and found.samefile(os.path.realpath(found)):
+            return real
+    return folder
 
 
 def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:

@@ -26,7 +26,8 @@ class HostFault(Enum):
     FILE_PERMISSION = (
         77,
         "permission is denied",
-        "give the directory and all its files to the user that raftd runs as (ls -lR, chown -R)",
+        "give the directory and all its files to the user that raftd runs as (ls -lR, chown -R)"
+        " and let it enter the folders above (namei -l)",
     )
     HOST_LIMIT = (
         71,

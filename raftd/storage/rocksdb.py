@@ -37,6 +37,7 @@ from raftd.storage.data_dir import (
     DB_DIR,
     INITIALIZING,
     DirectoryLock,
+    Folders,
     check_data_dir,
     check_name,
     exists,
@@ -149,7 +150,11 @@ class RocksStore:
     ) -> None:
         """Use ``create``, ``open`` or ``open_read_only``; without ``lock`` it is only read."""
         self.data_dir = data_dir
-        self._db_path = data_dir / DB_DIR if lock is None else without_links(data_dir / DB_DIR)
+        self._db_path = data_dir / DB_DIR
+        if lock is not None:
+            self._db_path = without_links(self._db_path)
+            lock.require_database(data_dir, self._db_path)
+        self.folders = Folders(data_dir, self._db_path)
         self._lock = lock
         self._read_only = read_only = lock is None
         self.failure: StoreWriteError | None = None

@@ -413,8 +413,10 @@ def test_an_old_database_that_cannot_be_deleted_at_all_is_kept(lone, tmp_path, m
 
     data_dir = shutil.copytree(lone[0], tmp_path / "1")
     monkeypatch.setattr(Path, "unlink", unlink)
-    directory.open_store_blocking(data_dir, lambda _: None, lambda _: None).close()
-    assert (data_dir / f"{MIGRATION_DIR}.kept-1/replaced/CURRENT").exists()
+    log, kept = Mock(), data_dir / f"{MIGRATION_DIR}.kept-1"
+    asyncio.run(directory.open_store(data_dir, lambda _: None, log)).close()
+    assert (kept / "replaced/CURRENT").exists()
+    assert log.warning.call_args.kwargs["folder"] == str(kept)
     assert not is_earlier(data_dir)
 
 

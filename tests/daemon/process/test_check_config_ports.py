@@ -15,10 +15,15 @@ from raftd.check_config import check_restart
 from raftd.check_ports import check_ports
 from raftd.config.daemon_config import load
 from raftd.next_start import NextStart
+from raftd.storage.data_dir import Folders
 from raftd.transport.listen import bound_addresses, listen
 from raftwire import Client
 from tests.harness.ctl import on
 from tests.harness.processes import DEADLINE, Cluster, environment, running_cluster
+
+
+def folders_of(config):
+    return Folders(config.data_dir, config.data_dir / "db")
 
 
 def listening(ip, port):
@@ -59,7 +64,7 @@ def test_the_same_port_on_another_address_is_not_the_nodes(short_dir, own, other
     with ExitStack() as stack:
         for ip in filter(None, (own, other)):
             stack.enter_context(listening(ip, port))
-        problems = check_restart(running, following, None, [f"{own}:{port}"])
+        problems = check_restart(running, following, None, folders_of(running), [f"{own}:{port}"])
     assert problems == is_taken * [f"--metrics-listen {wanted}:{port} is in use by another process"]
 
 
@@ -151,7 +156,7 @@ def test_a_port_that_the_node_binds_during_a_check_is_its_own(short_dir):
             return read_again()
 
         config.read_again = bind_and_read
-        next_start = NextStart(config, None, Mock(), reports.append)
+        next_start = NextStart(config, None, folders_of(config), Mock(), reports.append)
         checking = asyncio.create_task(next_start.run())
         await next_start.check_soon().wait()
         checking.cancel()

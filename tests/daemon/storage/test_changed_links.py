@@ -6,10 +6,12 @@ from contextlib import closing
 
 import pytest
 
-from raftd.storage.kvstore import ColumnFamily
+import raftd
+from raftd.storage import rocksdb
+from raftd.storage.kvstore import ColumnFamily, DataDirError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
-from tests.harness.processes import running_cluster
+from tests.harness.processes import running_cluster, wait_for
 
 
 @pytest.fixture
@@ -87,9 +89,73 @@ def test_the_new_target_of_a_link_can_be_opened_beside_the_former_one(cluster):
             assert second.position().sequence == first.recovered.sequence
 
 
-def test_a_link_still_leads_to_a_directory_whose_name_is_not_utf8(cluster):
+@pytest.mark.parametrize("linked", ["", "db"])
+@pytest.mark.parametrize("target", ["other", "missing"])
+def test_a_node_reports_that_its_next_start_would_use_other_data(cluster, linked, target):
+    def problems():
+        with node.client(30.0) as client:
+            client.reload()
+            return list(client.status().settings_problems)
+
     node = cluster[1]
-    node.data_dir.symlink_to(node.data_dir.rename(cluster.folder / os.fsdecode(b"\xff")))
+    link = node.data_dir / linked
+    own, _ = behind_link(link)
+    cluster.start()
+    assert not problems()
+    lead(link, target)
+    (problem,) = problems()
+    assert f"{link} no longer leads to {own}" in problem
+    lead(link, own)
+    assert not problems()
+
+
+def test_a_link_to_the_database_may_not_change_once_that_was_checked(cluster, monkeypatch):
+    def judge_and_change(*arguments, judge=rocksdb.judge):
+        verdict = judge(*arguments)
+        lead(link, other)
+        return verdict
+
+    link = cluster[1].data_dir / "db"
+    _, other = behind_link(link)
+    before = contents(other)
+    monkeypatch.setattr(rocksdb, "judge", judge_and_change)
+    with pytest.raises(DataDirError, match="was replaced"):
+        RocksStore.open(cluster[1].data_dir).close()
+    assert contents(other) == before
+
+
+@pytest.mark.parametrize("below", ["", "new/data"])
+def test_a_standby_takes_over_the_data_of_its_host(cluster, below):
+    link, peers = cluster[1].data_dir, {1: cluster[1].address}
+    _, other = behind_link(link)
+    before = contents(other)
+    host, standby = (
+        raftd.SharedNode(1, peers, data_dir=link / below, state_machine="kv") for _ in range(2)
+    )
+    with host, standby:
+        lead(link, other)
+        standby.client.kv.put("key", "later")
+        host.close()
+        wait_for("the takeover", lambda: standby.is_host)
+        assert standby.client.kv.get("key").value == b"later"
+    assert contents(other) == before
+
+
+def not_utf8(folder):
+    return folder / os.fsdecode(b"\xff")
+
+
+def nearly_too_long(folder):
+    while (room := os.pathconf("/", "PC_PATH_MAX") - 10 - len(str(folder))) > 1:
+        folder /= "x" * min(room - 1, 200)
+    folder.parent.mkdir(parents=True)
+    return folder
+
+
+@pytest.mark.parametrize("name", [not_utf8, nearly_too_long])
+def test_a_link_still_leads_to_a_directory_whose_real_path_is_unusable(cluster, name):
+    node = cluster[1]
+    node.data_dir.symlink_to(node.data_dir.rename(name(cluster.folder)))
     cluster.start()
     with node.client(30.0) as client:
         assert client.kv.get("key").value == b"earlier"

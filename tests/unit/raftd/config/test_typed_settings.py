@@ -5,6 +5,7 @@ import shutil
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -14,11 +15,14 @@ from raftd.check_config import check_restart, check_start
 from raftd.cli import main
 from raftd.config.daemon_config import ConfigError, load
 from raftd.storage.damage import record_damage
+from raftd.storage.data_dir import Folders
 from raftwire.limits import COUNT_MAX
 from tests.harness.processes import environment, running_cluster
 
 BASE = {"node_id": "1", "peers": "1=127.0.0.1:7001"}
 FILE = '# café\n[node]\nid = 1\n[cluster]\npeers = "1=127.0.0.1:7001"\n[log]\nlevel = "error"\n'
+
+DATA = Folders(Path("data"), Path("data/db"))
 
 
 def settings(**flags):
@@ -215,7 +219,7 @@ def test_the_checks_resolve_names_as_a_start_does(tmp_path, monkeypatch, name, v
     port = free_port()
     flags = {"peers": f"1=127.0.0.1:{port}", "data_dir": "data", "admin_socket": "s"}
     edited = settings(**flags, **{name: value.format(port=port)})
-    for problems in (check_start(edited), check_restart(settings(**flags), edited, None, [])):
+    for problems in (check_start(edited), check_restart(settings(**flags), edited, None, DATA, [])):
         assert len(problems) == bool(words), problems
         assert all(words in problem for problem in problems)
 
@@ -234,7 +238,7 @@ def test_an_address_that_the_host_has_lost_prevents_a_restart(tmp_path, monkeypa
     with socket.create_server(("127.0.0.1", 0)) as own:
         peers = f"1=127.0.0.1:{own.getsockname()[1]}"
         running = settings(peers=peers, data_dir="data", admin_socket="s")
-        assert check_restart(running, running, None, [running.listen]) == []
+        assert check_restart(running, running, None, DATA, [running.listen]) == []
         monkeypatch.setattr(socket.socket, "bind", lost)
-        (problem,) = check_restart(running, running, None, [running.listen])
+        (problem,) = check_restart(running, running, None, DATA, [running.listen])
         assert "cannot listen on --listen" in problem
