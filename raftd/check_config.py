@@ -30,6 +30,7 @@ from raftd.storage.data_dir import (
     check_name,
     exists,
     is_initialized,
+    leads_to,
     refuse_linked_db,
     require_link_targets,
 )
@@ -121,7 +122,7 @@ def check_restart(
     """
     problems = check_environment(config)
     directory = Path(os.path.abspath(config.data_dir))
-    is_elsewhere = not _leads_to(directory, folders.data_dir)
+    is_elsewhere = not leads_to(directory, folders.data_dir)
     if is_elsewhere and config.data_dir == running.data_dir:
         problems.append(_changed_link(directory, folders.data_dir))
     elif is_elsewhere:
@@ -130,7 +131,7 @@ def check_restart(
             problems.append(
                 f"--data-dir {config.data_dir} holds no data: the node has it in {folders.data_dir}"
             )
-    elif not _leads_to(directory / DB_DIR, folders.db):
+    elif not leads_to(directory / DB_DIR, folders.db):
         problems.append(_changed_link(directory / DB_DIR, folders.db))
     elif _claims_of(config) != _claims_of(running):
         problems += _check_data(config, running=True)
@@ -141,10 +142,6 @@ def check_restart(
         *check_ports(config, bound),
         *_check_process(config),
     ]
-
-
-def _leads_to(path: Path, folder: Path) -> bool:
-    return os.path.realpath(path) == os.path.realpath(folder)
 
 
 def _changed_link(path: Path, used: Path) -> str:

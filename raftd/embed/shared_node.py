@@ -24,14 +24,13 @@ from raftd.objects.client import check_classes
 from raftd.objects.format import classes
 from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.state.link import CALL_TIMEOUT
-from raftd.storage.data_dir import DirectoryLock, without_links
-from raftd.storage.kvstore import LockedError
+from raftd.storage.data_dir import DirectoryLock, leads_to
+from raftd.storage.kvstore import DataDirError, LockedError
 from raftd.telemetry.logger import new_log
 from raftwire._transport._waits import Waits, new_rlock, run_uninterrupted, start_thread
 from raftwire.errors import AdminError, Code
 from raftwire.limits import SOCKET_PATH_BYTES_MAX
 
-_SOCKET_FILE: Final = "admin.sock"
 _POLL_SECONDS: Final = 0.1
 """Mean interval at which a process checks whether it must take over the node."""
 
@@ -75,12 +74,9 @@ class SharedNode(ClientMethods):
         **options: Unpack[NodeOptions],
     ) -> None:
         self.id = id
-        given = Path(os.path.abspath(data_dir))
-        # A standby must take over the data of the host, wherever a link leads by then.
-        self._directory = without_links(given)
-        path = Path(admin_socket or self._directory / _SOCKET_FILE).absolute()
-        if not admin_socket and len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
-            path = given / _SOCKET_FILE
+        self._directory = Path(os.path.abspath(data_dir))  # As the node reads `..` after a link.
+        self._target = self._directory  # Where it led at the last start.
+        path = Path(os.path.abspath(admin_socket or self._directory / "admin.sock"))
         if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
             raise ValueError(
                 f"{path}: the path of a Unix socket has at most {SOCKET_PATH_BYTES_MAX} bytes; give"
@@ -192,6 +188,7 @@ class SharedNode(ClientMethods):
                 raise
 
     def _start(self) -> None:
+        self._target = Path(os.path.realpath(self._directory))
         self._stopping = stopping = Waits()
         host.after_fork[self] = self._forked  # Another thread may fork during the start.
         host.watch_exit()
@@ -230,6 +227,14 @@ class SharedNode(ClientMethods):
         self._objects._expects_node = False
         host.at_exit.pop(self, None)
         self._standby = None
+
+    def _require_target(self) -> None:
+        if not leads_to(self._directory, self._target):
+            raise DataDirError(
+                f"{self._directory} no longer leads to {self._target}, so this process would take"
+                " over without the node's writes; put the link back, or stop all processes of the"
+                " node and then copy its data"
+            )
 
     def _check_unlocked(self) -> None:
         if self._directory.is_dir():
@@ -276,6 +281,7 @@ class SharedNode(ClientMethods):
         while self._pause(stopping) and stopping is self._stopping and not host.is_exiting():
             try:
                 if not self._hosting:
+                    self._require_target()
                     self._try_to_host(self._check_unlocked)
                 elif self._node._handed_over:
                     self._hosting = False

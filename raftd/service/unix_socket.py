@@ -39,6 +39,7 @@ class AdminServer(Connections):
         self._inode: tuple[int, int] | None = None
         self._keeper: asyncio.Task[None] | None = None
         self._path = Path(os.path.abspath(config.admin_socket))
+        self._above_data = os.path.commonpath([self._path, os.path.abspath(config.data_dir)])
 
     async def listen(self) -> None:
         """Make the socket and listen; make it again whenever its file has been removed."""
@@ -51,6 +52,8 @@ class AdminServer(Connections):
             if self._file_exists():
                 continue
             try:
+                # A folder in the place of a removed link would look like a new node's.
+                os.stat(self._above_data)
                 former = self._accepting
                 self._make_socket()
             except (OSError, SocketInUse) as error:
@@ -145,6 +148,11 @@ def _bind(sock: socket.socket, path: Path) -> None:
 def require_safe(directory: Path) -> None:
     """Refuse a directory in which another user could put a socket in the place of this node's."""
     found = directory.lstat()
+    if stat.S_ISLNK(found.st_mode):
+        raise OSError(
+            errno.EPERM,
+            f"its directory {directory} is a symbolic link; give the socket a path in a real one",
+        )
     writable = found.st_mode & stat.S_IWOTH and not found.st_mode & stat.S_ISVTX
     if not stat.S_ISDIR(found.st_mode) or not is_owner(found.st_uid) or writable:
         raise OSError(

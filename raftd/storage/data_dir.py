@@ -155,20 +155,27 @@ def check_name(data_dir: Path) -> None:
 
 
 def without_links(folder: Path) -> Path:
-    """Return the real path of a folder, as far as it exists; ``folder`` if that path is unusable.
+    """Return the real path of a folder; ``folder`` if it is missing, or that path is unusable.
 
     A writer opens and deletes files by their paths for as long as it runs. If a symbolic link on
     the way changed, as in a deployment, it would spread them over two directories and damage both.
     """
-    found = next(filter(os.path.exists, (folder, *folder.parents)), folder)
     with contextlib.suppress(OSError, DataDirError):
-        real = Path(os.path.realpath(found), folder.relative_to(found))
+        real = Path(os.path.realpath(folder))
         check_name(real)
-        has_room = len(os.fsencode(real)) + _NAME_BYTES_MAX < os.pathconf(found, "PC_PATH_MAX")
+        has_room = len(os.fsencode(real)) + _NAME_BYTES_MAX < os.pathconf(folder, "PC_PATH_MAX")
         # The text of a link in /proc may name a folder of another mount namespace.
-        if has_room and found.samefile(os.path.realpath(found)):
+        if has_room and real.samefile(folder):
             return real
     return folder
+
+
+def leads_to(path: Path, folder: Path) -> bool:
+    """Return whether two paths name one folder, by links or mounts. It may be missing."""
+    try:
+        return os.path.realpath(path) == os.path.realpath(folder) or path.samefile(folder)
+    except OSError:
+        return False
 
 
 def check_data_dir(data_dir: Path, *, correct_mode: bool = True) -> None:

@@ -2,12 +2,14 @@
 
 import os
 import shutil
+import subprocess
 from contextlib import closing
 
 import pytest
 
 import raftd
 from raftd.storage import rocksdb
+from raftd.storage.data_dir import leads_to
 from raftd.storage.kvstore import ColumnFamily, DataDirError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
@@ -124,21 +126,78 @@ def test_a_link_to_the_database_may_not_change_once_that_was_checked(cluster, mo
     assert contents(other) == before
 
 
-@pytest.mark.parametrize("below", ["", "new/data"])
-def test_a_standby_takes_over_the_data_of_its_host(cluster, below):
-    link, peers = cluster[1].data_dir, {1: cluster[1].address}
-    _, other = behind_link(link)
+def shared_node(node, data_dir, **options):
+    return raftd.SharedNode(1, {1: node.address}, data_dir=data_dir, state_machine="kv", **options)
+
+
+@pytest.mark.parametrize("target", ["other", "missing"])
+def test_a_standby_takes_over_only_the_data_of_its_host(cluster, monkeypatch, caplog, target):
+    monkeypatch.setattr("raftd.embed.shared_node._RESTART_SECONDS", 0.05)
+    node, link = cluster[1], cluster[1].data_dir
+    own, other = behind_link(link)
     before = contents(other)
-    host, standby = (
-        raftd.SharedNode(1, peers, data_dir=link / below, state_machine="kv") for _ in range(2)
-    )
+    host, standby = (shared_node(node, link, admin_socket=node.socket) for _ in range(2))
     with host, standby:
-        lead(link, other)
+        lead(link, target)
         standby.client.kv.put("key", "later")
         host.close()
+        caplog.clear()
+        wait_for("the refusal", lambda: f"no longer leads to {own}" in caplog.text)
+        assert not standby.is_host
+        lead(link, own)
         wait_for("the takeover", lambda: standby.is_host)
         assert standby.client.kv.get("key").value == b"later"
     assert contents(other) == before
+
+
+def test_a_shared_node_looks_for_the_target_of_a_link_at_each_start(cluster):
+    link = cluster[1].data_dir
+    own, _ = behind_link(link)
+    shared = shared_node(cluster[1], link / "data")
+    with shared:
+        shared.client.kv.put("key", "later")
+    moved = own.rename(own.with_name("moved"))
+    with pytest.raises(DataDirError, match="mount its disk"):
+        shared.start()
+    lead(link, moved)
+    with shared:
+        assert shared.client.kv.get("key").value == b"later"
+
+
+def test_a_shared_node_finds_its_socket_if_the_path_goes_back_through_a_link(cluster):
+    (link := cluster.folder / "current").symlink_to(cluster[1].data_dir / "db")
+    with shared_node(cluster[1], link / ".." / cluster[1].data_dir.name) as shared:
+        assert shared.client.kv.get("key").value == b"earlier"
+
+
+def test_the_admin_socket_does_not_put_a_folder_in_the_place_of_a_link(cluster):
+    node, link = cluster[1], cluster[1].data_dir
+    behind_link(link)
+    path = link / "run/admin.sock"
+    node.start(f"--admin-socket={path}")
+    wait_for("the socket", path.exists)
+    raftctl("-s", path, "--timeout", "30s", "kv", "get", "key")
+    link.unlink()
+    wait_for("the check of the socket", lambda: "admin socket m" in node.last_lines())
+    assert not link.exists()
+
+
+def test_a_link_as_the_directory_of_the_socket_is_named(cluster):
+    behind_link(cluster[1].data_dir)
+    with pytest.raises(OSError, match="is a symbolic link"):
+        shared_node(cluster[1], cluster[1].data_dir).start()
+
+
+def test_a_bind_mount_of_the_same_directory_is_no_change(tmp_path):
+    (own := tmp_path / "own").mkdir()
+    (mount := tmp_path / "mount").mkdir()
+    if subprocess.run(["mount", "--bind", own, mount], capture_output=True, check=False).returncode:
+        pytest.skip("mounting is not allowed")
+    try:
+        assert leads_to(mount, own)
+    finally:
+        subprocess.run(["umount", "-l", mount], check=True)
+    assert not leads_to(mount, own)
 
 
 def not_utf8(folder):
