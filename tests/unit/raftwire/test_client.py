@@ -738,9 +738,12 @@ def test_a_stream_that_never_began_ends_at_the_timeout(make: Make, short_dir: Pa
 def test_a_stream_ends_if_no_node_answers_in_time(make: Make, node: Node) -> None:
     without_handshakes(make)
     one = node(in_turn(log_handler(10, 3, die_after=1), hang_up))
+    began = time.monotonic()
     with pytest.raises(AdminError) as caught:
         make(one.socket, timeout=0.3)("log_read")
-    assert caught.value.code is Code.CONNECT
+    # If this process stalls, the wait for the next entry runs out before the attempts do.
+    has_stalled = time.monotonic() - began >= 0.3 + GRACE_S
+    assert caught.value.code in ((Code.CONNECT, Code.TIMEOUT) if has_stalled else (Code.CONNECT,))
 
 
 def test_a_refused_stream(make: Make, node: Node) -> None:
