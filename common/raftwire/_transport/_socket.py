@@ -22,6 +22,7 @@ from time import monotonic
 from types import BuiltinFunctionType, BuiltinMethodType
 from typing import Any, Final
 
+from raftwire._transport._bare_threads import start_bare
 from raftwire._transport._interrupts import raise_if_interrupt
 from raftwire.credentials import credentials_of, trusted_owner
 from raftwire.endpoints import InProcess, Url, is_url
@@ -97,7 +98,7 @@ def look_up(host: str, port: int, waiter: Waiter, *, yields: bool = True) -> Non
     if not sys.is_finalizing():  # No thread would run.
         _waiters[waiter] = query
         try:
-            start(_run, (query, resolve))
+            start_bare(start, _run, query, resolve)
         except RuntimeError as error:
             withdraw(waiter)
             # Python 3.12 may refuse at its exit. Only the text tells that from an interrupt.

@@ -11,6 +11,7 @@ from math import inf
 from time import monotonic
 from typing import Any, Final, cast
 
+from raftwire._transport._bare_threads import start_bare
 from raftwire.errors import AdminError, Code, Outcome
 
 BLOCK_MAX_S: Final = 1.0
@@ -152,7 +153,7 @@ def run_uninterrupted(function: Callable[[], object]) -> None:
         finally:
             done.set()
 
-    _thread.start_new_thread(run, ())
+    start_bare(_thread.start_new_thread, run)
     done.wait(inf)
     if errors:
         raise errors.pop()

@@ -249,6 +249,23 @@ def test_threads_share_answers_if_a_debugger_wraps_their_start(monkeypatch):
     assert answers == [[(2, "address")]]
 
 
+EXIT_AFTER_LOOKUP = """
+import atexit, socket, sys
+asked = []
+atexit.register(lambda: print(len(asked)))  # It runs after raftwire's handler.
+from raftwire._transport._socket import look_up
+socket.getaddrinfo = lambda *_, **__: asked.append(1) or []
+sys.setswitchinterval(3600)  # The new thread runs only if this one waits.
+look_up("peer.test", 1, lambda _: None)
+"""
+
+
+def test_the_thread_of_a_lookup_begins_before_the_interpreter_ends():
+    """One that begins later can crash the process."""
+    command = [sys.executable, "-c", EXIT_AFTER_LOOKUP]
+    assert subprocess.check_output(command, env=environment(), timeout=DEADLINE) == b"1\n"
+
+
 def test_a_name_is_resolved_where_no_thread_can_start(monkeypatch):
     def refuse(*_):
         raise RuntimeError("can't create new thread at interpreter shutdown")
