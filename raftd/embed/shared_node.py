@@ -24,8 +24,8 @@ from raftd.objects.client import check_classes
 from raftd.objects.format import classes
 from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.state.link import CALL_TIMEOUT
-from raftd.storage.data_dir import DirectoryLock, leads_to
-from raftd.storage.kvstore import DataDirError, LockedError
+from raftd.storage.data_dir import DB_DIR, DirectoryLock, Folders, leads_to, without_links
+from raftd.storage.kvstore import LockedError
 from raftd.telemetry.logger import new_log
 from raftwire._transport._waits import Waits, new_rlock, run_uninterrupted, start_thread
 from raftwire.errors import AdminError, Code
@@ -75,7 +75,7 @@ class SharedNode(ClientMethods):
     ) -> None:
         self.id = id
         self._directory = Path(os.path.abspath(data_dir))  # As the node reads `..` after a link.
-        self._target = self._directory  # Where it led at the last start.
+        self._folders: Folders | None = None  # Where the node was first found after `start`.
         path = Path(os.path.abspath(admin_socket or self._directory / "admin.sock"))
         if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
             raise ValueError(
@@ -188,7 +188,7 @@ class SharedNode(ClientMethods):
                 raise
 
     def _start(self) -> None:
-        self._target = Path(os.path.realpath(self._directory))
+        self._folders = None
         self._stopping = stopping = Waits()
         host.after_fork[self] = self._forked  # Another thread may fork during the start.
         host.watch_exit()
@@ -228,17 +228,22 @@ class SharedNode(ClientMethods):
         host.at_exit.pop(self, None)
         self._standby = None
 
-    def _require_target(self) -> None:
-        if not leads_to(self._directory, self._target):
-            raise DataDirError(
-                f"{self._directory} no longer leads to {self._target}, so this process would take"
-                " over without the node's writes; put the link back, or stop all processes of the"
-                " node and then copy its data"
-            )
+    def _changed_link(self) -> str:
+        """Describe a link that has ceased to lead to the node's data; empty if there is none."""
+        paths = self._directory, self._directory / DB_DIR
+        for path, folder in zip(paths, self._folders or (), strict=False):
+            if not leads_to(path, folder):
+                return (
+                    f"{path} no longer leads to {folder}, so this process would take over without"
+                    " the node's writes; put the link back, or stop all processes of the node and"
+                    " then copy its data"
+                )
+        return ""
 
     def _check_unlocked(self) -> None:
-        if self._directory.is_dir():
-            DirectoryLock(self._directory).release()
+        directory = self._folders.data_dir if self._folders else self._directory
+        if directory.is_dir():
+            DirectoryLock(directory).release()
 
     def _try_to_host(self, check_unlocked: Callable[[], None]) -> None:
         self._holder = None
@@ -251,6 +256,9 @@ class SharedNode(ClientMethods):
             self._hosting = True
             # Drop the inner node's exit hook: our `close` stops the standby thread first.
             host.at_exit.pop(self._node, None)
+        if self._folders is None:
+            real = without_links(self._directory)
+            self._folders = Folders(real, without_links(real / DB_DIR))
 
     def _warn_of_older_code(self) -> None:
         if self._holder == os.getpid():
@@ -277,12 +285,16 @@ class SharedNode(ClientMethods):
             return not ends_within(stopping, seconds)
 
     def _stand_by(self, stopping: Waits) -> None:
+        reported = ""
         # Under gevent a forked child has this thread too, but another event.
         while self._pause(stopping) and stopping is self._stopping and not host.is_exiting():
             try:
                 if not self._hosting:
-                    self._require_target()
-                    self._try_to_host(self._check_unlocked)
+                    if not (problem := self._changed_link()):
+                        self._try_to_host(self._check_unlocked)
+                    elif problem != reported:
+                        self._log.error("the node cannot be started", reason=problem)
+                    reported = problem
                 elif self._node._handed_over:
                     self._hosting = False
                     return  # Between two children, it would run its old code again.

@@ -39,7 +39,7 @@ class AdminServer(Connections):
         self._inode: tuple[int, int] | None = None
         self._keeper: asyncio.Task[None] | None = None
         self._path = Path(os.path.abspath(config.admin_socket))
-        self._above_data = os.path.commonpath([self._path, os.path.abspath(config.data_dir)])
+        self._links = list(filter(os.path.islink, self._path.parents))
 
     async def listen(self) -> None:
         """Make the socket and listen; make it again whenever its file has been removed."""
@@ -52,8 +52,9 @@ class AdminServer(Connections):
             if self._file_exists():
                 continue
             try:
-                # A folder in the place of a removed link would look like a new node's.
-                os.stat(self._above_data)
+                # A folder in the place of a removed link could pass for a new node's directory.
+                for link in self._links:
+                    link.stat()
                 former = self._accepting
                 self._make_socket()
             except (OSError, SocketInUse) as error:

@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,7 +14,7 @@ from raftd.storage.data_dir import leads_to
 from raftd.storage.kvstore import ColumnFamily, DataDirError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
-from tests.harness.processes import running_cluster, wait_for
+from tests.harness.processes import free_port, running_cluster, wait_for
 
 
 @pytest.fixture
@@ -30,8 +31,8 @@ def contents(folder):
 
 
 def lead(link, target):
-    link.unlink()
-    link.symlink_to(target)
+    (new := link.with_name("new link")).symlink_to(target)
+    new.replace(link)
 
 
 def behind_link(path):
@@ -130,19 +131,21 @@ def shared_node(node, data_dir, **options):
     return raftd.SharedNode(1, {1: node.address}, data_dir=data_dir, state_machine="kv", **options)
 
 
+@pytest.mark.parametrize("linked", ["", "db"])
 @pytest.mark.parametrize("target", ["other", "missing"])
-def test_a_standby_takes_over_only_the_data_of_its_host(cluster, monkeypatch, caplog, target):
-    monkeypatch.setattr("raftd.embed.shared_node._RESTART_SECONDS", 0.05)
-    node, link = cluster[1], cluster[1].data_dir
+def test_a_standby_takes_over_only_the_data_of_its_host(cluster, caplog, linked, target):
+    node, link = cluster[1], cluster[1].data_dir / linked
     own, other = behind_link(link)
     before = contents(other)
-    host, standby = (shared_node(node, link, admin_socket=node.socket) for _ in range(2))
+    host, standby = (shared_node(node, node.data_dir, admin_socket=node.socket) for _ in range(2))
     with host, standby:
         lead(link, target)
         standby.client.kv.put("key", "later")
-        host.close()
-        caplog.clear()
         wait_for("the refusal", lambda: f"no longer leads to {own}" in caplog.text)
+        host.close()
+        checks = Mock(wraps=standby._changed_link)
+        standby._changed_link = checks
+        wait_for("further checks", lambda: checks.call_count > 2)
         assert not standby.is_host
         lead(link, own)
         wait_for("the takeover", lambda: standby.is_host)
@@ -164,16 +167,30 @@ def test_a_shared_node_looks_for_the_target_of_a_link_at_each_start(cluster):
         assert shared.client.kv.get("key").value == b"later"
 
 
+def test_a_shared_node_that_joins_uses_a_corrected_link(cluster, monkeypatch, caplog):
+    monkeypatch.setattr("raftd.embed.shared_node._RESTART_SECONDS", 0.05)
+    cluster.start()
+    (link := cluster.folder / "current").symlink_to("mistyped")
+    options = {"join": [cluster[1].address], "listen": f"127.0.0.1:{free_port()}"}
+    with raftd.SharedNode(2, data_dir=link / "2", state_machine="kv", **options) as shared:
+        wait_for("the refusal", lambda: "correct the link" in caplog.text)
+        lead(link, cluster.folder)
+        wait_for("the start", lambda: shared.is_host)
+    assert (cluster.folder / "2/identity.json").exists()
+
+
 def test_a_shared_node_finds_its_socket_if_the_path_goes_back_through_a_link(cluster):
     (link := cluster.folder / "current").symlink_to(cluster[1].data_dir / "db")
     with shared_node(cluster[1], link / ".." / cluster[1].data_dir.name) as shared:
         assert shared.client.kv.get("key").value == b"earlier"
 
 
-def test_the_admin_socket_does_not_put_a_folder_in_the_place_of_a_link(cluster):
+@pytest.mark.parametrize("way", ["", "alias"])
+def test_the_admin_socket_does_not_put_a_folder_in_the_place_of_a_link(cluster, way):
     node, link = cluster[1], cluster[1].data_dir
     behind_link(link)
-    path = link / "run/admin.sock"
+    (link.parent / "alias").symlink_to(".")
+    path = link.parent / way / link.name / "run/admin.sock"
     node.start(f"--admin-socket={path}")
     wait_for("the socket", path.exists)
     raftctl("-s", path, "--timeout", "30s", "kv", "get", "key")
