@@ -14,8 +14,7 @@ from typing import Protocol, TypeVar
 
 from raftwire._locks._lease import Tenure
 from raftwire._locks._statement import Statement
-from raftwire._transport._bare_threads import start_bare
-from raftwire._transport._waits import Waits, in_node_thread, new_rlock, start_thread
+from raftwire._transport._waits import Waits, in_node_thread, new_rlock, start_bare, start_thread
 from raftwire.admin import Response, Steps
 from raftwire.errors import LeaseLost, LockLost
 

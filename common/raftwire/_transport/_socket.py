@@ -22,8 +22,8 @@ from time import monotonic
 from types import BuiltinFunctionType, BuiltinMethodType
 from typing import Any, Final
 
-from raftwire._transport._bare_threads import start_bare
 from raftwire._transport._interrupts import raise_if_interrupt
+from raftwire._transport._waits import start_bare
 from raftwire.credentials import credentials_of, trusted_owner
 from raftwire.endpoints import InProcess, Url, is_url
 from raftwire.errors import AdminError, Code

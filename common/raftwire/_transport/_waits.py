@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import _thread
+import os
 import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from time import monotonic
+from time import monotonic, sleep
+from types import BuiltinFunctionType
 from typing import Any, Final, cast
 
-from raftwire._transport._bare_threads import start_bare
 from raftwire.errors import AdminError, Code, Outcome
 
 BLOCK_MAX_S: Final = 1.0
 """A signal that comes just before a blocking call, or in another thread, is handled after it."""
+
+_BEGIN_MAX_MS: Final = 1000
+"""The exit waits no longer for threads, because an interrupt can leave a record without one."""
+
+_unbegun: Final[dict[object, int]] = {}
+"""The process of each bare thread that has yet to begin. A forked child lacks its parent's."""
 
 
 class Waits:
@@ -157,6 +164,37 @@ def run_uninterrupted(function: Callable[[], object]) -> None:
     done.wait(inf)
     if errors:
         raise errors.pop()
+
+
+def start_bare(
+    start_new_thread: Callable[..., object], function: Callable[..., object], *arguments: Any
+) -> None:
+    """Call a function in a new thread, or in whatever a patched ``start_new_thread`` makes."""
+
+    def run() -> None:
+        _unbegun.pop(record, None)
+        function(*arguments)
+
+    record = object()
+    if isinstance(start_new_thread, BuiltinFunctionType):  # A greenlet may never begin.
+        _unbegun[record] = os.getpid()
+    try:
+        start_new_thread(run, ())
+    except RuntimeError:
+        _unbegun.pop(record, None)
+        raise
+
+
+def let_threads_begin() -> None:
+    """Wait for the threads of `start_bare`, at the exit.
+
+    In some versions of Python, such as 3.11.2, a thread that begins after the interpreter has ended
+    can crash the process.
+    """
+    for _ in range(_BEGIN_MAX_MS):  # Not by the clock, which a program's tests may have frozen.
+        if os.getpid() not in _unbegun.copy().values():
+            return
+        sleep(0.001)
 
 
 def cancelled(*, unknown: bool = False) -> AdminError:

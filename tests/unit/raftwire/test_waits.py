@@ -253,16 +253,21 @@ EXIT_AFTER_LOOKUP = """
 import atexit, socket, sys
 asked = []
 atexit.register(lambda: print(len(asked)))  # It runs after raftwire's handler.
-from raftwire._transport._socket import look_up
-socket.getaddrinfo = lambda *_, **__: asked.append(1) or []
-sys.setswitchinterval(3600)  # The new thread runs only if this one waits.
-look_up("peer.test", 1, lambda _: None)
+import raftwire
+
+def look_up():
+    from raftwire._transport import _socket
+    socket.getaddrinfo = lambda *_, **__: asked.append(1) or []
+    sys.setswitchinterval(3600)  # The new thread runs only if this one waits.
+    _socket.look_up("peer.test", 1, lambda _: None)
+
 """
 
 
-def test_the_thread_of_a_lookup_begins_before_the_interpreter_ends():
+@pytest.mark.parametrize("end", ["look_up()", "atexit.register(look_up)"])
+def test_the_thread_of_a_lookup_begins_before_the_interpreter_ends(end):
     """One that begins later can crash the process."""
-    command = [sys.executable, "-c", EXIT_AFTER_LOOKUP]
+    command = [sys.executable, "-c", EXIT_AFTER_LOOKUP + end]
     assert subprocess.check_output(command, env=environment(), timeout=DEADLINE) == b"1\n"
 
 
