@@ -234,9 +234,9 @@ class SharedNode(ClientMethods):
         for path, folder in zip(paths, self._folders or (), strict=False):
             if not leads_to(path, folder):
                 return (
-                    f"{path} no longer leads to {folder}, so this process would take over without"
-                    " the node's writes; put the link back, or stop all processes of the node and"
-                    " then copy its data"
+                    f"{path} no longer leads to {folder}, so this process might take over without"
+                    " the node's writes; if the newest data is there, put the link back; if the"
+                    " link is right now, restart this process"
                 )
         return ""
 
@@ -256,7 +256,9 @@ class SharedNode(ClientMethods):
             self._hosting = True
             # Drop the inner node's exit hook: our `close` stops the standby thread first.
             host.at_exit.pop(self._node, None)
-        if self._folders is None:
+        if self._hosting and (member := self._node._node._member) is not None:
+            self._folders = member.folders  # A link may have changed during the start.
+        elif self._folders is None:
             real = without_links(self._directory)
             self._folders = Folders(real, without_links(real / DB_DIR))
 

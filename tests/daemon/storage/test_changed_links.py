@@ -153,6 +153,20 @@ def test_a_standby_takes_over_only_the_data_of_its_host(cluster, caplog, linked,
     assert contents(other) == before
 
 
+def test_a_host_does_not_start_again_where_a_link_has_led_since_its_start(
+    cluster, monkeypatch, caplog
+):
+    node, link = cluster[1], cluster[1].data_dir
+    own, other = behind_link(link)
+    monkeypatch.setattr("raftd.bootstrap.close_to_group", lambda _: lead(link, other))
+    monkeypatch.setattr("raftd.embed.shared_node._RESTART_SECONDS", 0.05)
+    with shared_node(node, link, admin_socket=node.socket) as shared:
+        member = shared._node._node._member
+        member.loop.call_soon_threadsafe(member.failed, OSError("a fault of the disk"))
+        wait_for("the refusal", lambda: f"no longer leads to {own}" in caplog.text)
+        assert not shared.is_host
+
+
 def test_a_shared_node_looks_for_the_target_of_a_link_at_each_start(cluster):
     link = cluster[1].data_dir
     own, _ = behind_link(link)
