@@ -23,6 +23,8 @@ _BEGIN_MAX_MS: Final = 1000
 
 _unbegun: Final[dict[object, int]] = {}
 """The process of each bare thread that has yet to begin. A forked child lacks its parent's."""
+_exiting: Final[set[int]] = set()
+"""Has the id of this process once raftwire's exit handler has run."""
 
 
 class Waits:
@@ -183,18 +185,25 @@ def start_bare(
     except RuntimeError:
         _unbegun.pop(record, None)
         raise
+    if os.getpid() in _exiting:  # In a later exit handler, such as that of `logging`.
+        let_threads_begin()
 
 
 def let_threads_begin() -> None:
-    """Wait for the threads of `start_bare`, at the exit.
+    """Wait for the threads of `start_bare`, at the exit; also for those that it starts later.
 
     In some versions of Python, such as 3.11.2, a thread that begins after the interpreter has ended
     can crash the process.
     """
-    for _ in range(_BEGIN_MAX_MS):  # Not by the clock, which a program's tests may have frozen.
-        if os.getpid() not in _unbegun.copy().values():
+    _exiting.add(pid := os.getpid())
+    deadline = monotonic() + _BEGIN_MAX_MS / 1000
+    for _ in range(_BEGIN_MAX_MS):  # Counted too: a program's tests may have frozen the clock.
+        if pid not in _unbegun.copy().values():
             return
+        if monotonic() > deadline:
+            break
         sleep(0.001)
+    _unbegun.clear()
 
 
 def cancelled(*, unknown: bool = False) -> AdminError:

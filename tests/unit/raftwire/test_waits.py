@@ -2,6 +2,7 @@
 
 import _thread
 import asyncio
+import os
 import socket
 import subprocess
 import sys
@@ -12,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftwire import AdminError, AsyncClient, Client, Code, Outcome, admin
-from raftwire._transport import _socket
+from raftwire._transport import _socket, _waits
 from tests.harness.fake_node import FakeNode
 from tests.harness.processes import DEADLINE, environment, wait_for
 
@@ -253,6 +254,8 @@ EXIT_AFTER_LOOKUP = """
 import atexit, socket, sys
 asked = []
 atexit.register(lambda: print(len(asked)))  # It runs after raftwire's handler.
+late = []
+atexit.register(lambda: [each() for each in late])
 import raftwire
 
 def look_up():
@@ -264,11 +267,26 @@ def look_up():
 """
 
 
-@pytest.mark.parametrize("end", ["look_up()", "atexit.register(look_up)"])
+@pytest.mark.parametrize(
+    "end", ["look_up()", "atexit.register(look_up)", "raftwire.Client; late.append(look_up)"]
+)
 def test_the_thread_of_a_lookup_begins_before_the_interpreter_ends(end):
     """One that begins later can crash the process."""
     command = [sys.executable, "-c", EXIT_AFTER_LOOKUP + end]
     assert subprocess.check_output(command, env=environment(), timeout=DEADLINE) == b"1\n"
+
+
+@pytest.mark.parametrize(("seconds_per_pause", "pauses"), [(0.0, 1000), (0.3, 4)])
+def test_the_exit_waits_once_for_a_thread_that_never_begins(monkeypatch, seconds_per_pause, pauses):
+    """The clock may be frozen, and busy threads make each pause longer."""
+    sleep = Mock()
+    monkeypatch.setattr(_waits, "sleep", sleep)
+    monkeypatch.setattr(_waits, "monotonic", lambda: sleep.call_count * seconds_per_pause)
+    monkeypatch.setattr(_waits, "_unbegun", {"interrupted": os.getpid()})
+    monkeypatch.setattr(_waits, "_exiting", set())
+    for _ in range(2):
+        _waits.let_threads_begin()
+    assert sleep.call_count == pauses
 
 
 def test_a_name_is_resolved_where_no_thread_can_start(monkeypatch):
