@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -226,7 +227,20 @@ def test_a_dead_machine_is_replaced(network, cluster):
     cluster[4] = network.add(4, network.machines[IMAGE])
     issue, join, replace, protect = section("Replacing a dead node")
     administer(network, issue)
-    cluster[4].run(join)
+    # The new unit is ready while no member answers it.
+    signal_nodes = "systemctl kill --signal {} 'raftd@*'".format
+    for member in (1, 2):
+        cluster[member].run(signal_nodes("STOP"))
+    with ThreadPoolExecutor() as pool:
+        joining = pool.submit(cluster[4].run, join)
+        try:
+            wait_for("the new unit", lambda: cluster[4].unit("SubState") == "running", 120)
+            assert cluster[4].attempt("raftctl status").returncode
+        finally:
+            for member in (1, 2):
+                cluster[member].run(signal_nodes("CONT"))
+        assert "node 4" in joining.result().lower()
+    wait_for("a leader", lambda: not cluster[1].attempt("raftctl wait leader").returncode)
     assert "REPLACED 3 by 4" in cluster[1].run(replace)
     cluster[4].run(protect)
     cluster[4].run(*section("Rolling restart"))
