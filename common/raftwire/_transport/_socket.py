@@ -95,17 +95,16 @@ def look_up(host: str, port: int, waiter: Waiter, *, yields: bool = True) -> Non
     # another thread: a greenlet runs only while its own thread waits.
     thread = _thread.get_native_id() if is_green else None
     query = os.getpid(), thread, getaddrinfo, host, port
-    if not sys.is_finalizing():  # No thread would run.
-        _waiters[waiter] = query
-        try:
-            start_bare(start, _run, query, resolve)
-        except RuntimeError as error:
-            withdraw(waiter)
-            # Python 3.12 may refuse at its exit. Only the text tells that from an interrupt.
-            if "new thread" not in str(error):
-                raise
-        else:
-            return
+    _waiters[waiter] = query
+    try:
+        start_bare(start, _run, query, resolve)
+    except RuntimeError as error:
+        withdraw(waiter)
+        # No thread may start at the exit. Only the text tells that from an interrupt.
+        if "new thread" not in str(error):
+            raise
+    else:
+        return
     answer: Resolved
     try:
         answer = resolve()

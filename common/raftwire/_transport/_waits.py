@@ -23,8 +23,8 @@ _BEGIN_MAX_MS: Final = 1000
 
 _unbegun: Final[dict[object, int]] = {}
 """The process of each bare thread that has yet to begin. A forked child lacks its parent's."""
-_exiting: Final[set[int]] = set()
-"""Has the id of this process once raftwire's exit handler has run."""
+_is_exiting = False
+"""raftwire's exit handler has run, in this process or before it was forked."""
 
 
 class Waits:
@@ -172,6 +172,8 @@ def start_bare(
     start_new_thread: Callable[..., object], function: Callable[..., object], *arguments: Any
 ) -> None:
     """Call a function in a new thread, or in whatever a patched ``start_new_thread`` makes."""
+    if sys.is_finalizing():  # Python 3.11 would start a thread that never runs.
+        raise RuntimeError("can't create new thread at interpreter shutdown")
 
     def run() -> None:
         _unbegun.pop(record, None)
@@ -185,8 +187,8 @@ def start_bare(
     except RuntimeError:
         _unbegun.pop(record, None)
         raise
-    if os.getpid() in _exiting:  # In a later exit handler, such as that of `logging`.
-        let_threads_begin()
+    if _is_exiting:  # In a later exit handler, such as that of `logging`.
+        _wait_until_begun([record])
 
 
 def let_threads_begin() -> None:
@@ -195,15 +197,19 @@ def let_threads_begin() -> None:
     In some versions of Python, such as 3.11.2, a thread that begins after the interpreter has ended
     can crash the process.
     """
-    _exiting.add(pid := os.getpid())
+    global _is_exiting  # noqa: PLW0603
+    _is_exiting = True
+    _wait_until_begun([record for record, pid in _unbegun.copy().items() if pid == os.getpid()])
+
+
+def _wait_until_begun(records: list[object]) -> None:
     deadline = monotonic() + _BEGIN_MAX_MS / 1000
     for _ in range(_BEGIN_MAX_MS):  # Counted too: a program's tests may have frozen the clock.
-        if pid not in _unbegun.copy().values():
+        if not any(record in _unbegun for record in records):
             return
-        if monotonic() > deadline:
-            break
         sleep(0.001)
-    _unbegun.clear()
+        if monotonic() > deadline:
+            return
 
 
 def cancelled(*, unknown: bool = False) -> AdminError:
