@@ -22,7 +22,6 @@ from raftd.state_machine.registry import UnknownStateMachine, create
 from raftd.storage import keys
 from raftd.storage.damage import refuse_damaged
 from raftd.storage.data_dir import (
-    DB_DIR,
     LOCK_FILE,
     Folders,
     cannot_open,
@@ -122,17 +121,14 @@ def check_restart(
     """
     problems = check_environment(config)
     directory = Path(os.path.abspath(config.data_dir))
-    is_elsewhere = not leads_to(directory, folders.data_dir)
-    if is_elsewhere and config.data_dir == running.data_dir:
-        problems.append(_changed_link(directory, folders.data_dir))
-    elif is_elsewhere:
+    if config.data_dir != running.data_dir and not leads_to(directory, folders.data_dir):
         problems += _check_data(config, running=False)
         if not problems and not is_initialized(config.data_dir):
             problems.append(
                 f"--data-dir {config.data_dir} holds no data: the node has it in {folders.data_dir}"
             )
-    elif not leads_to(directory / DB_DIR, folders.db):
-        problems.append(_changed_link(directory / DB_DIR, folders.db))
+    elif changed := folders.changed_link(directory):
+        problems.append(_changed_link(*changed))
     elif _claims_of(config) != _claims_of(running):
         problems += _check_data(config, running=True)
     problems += _check_token(config, token)

@@ -24,7 +24,7 @@ from raftd.objects.client import check_classes
 from raftd.objects.format import classes
 from raftd.objects.format.features import applying, refuse_probe
 from raftd.objects.state.link import CALL_TIMEOUT
-from raftd.storage.data_dir import DB_DIR, DirectoryLock, Folders, leads_to, without_links
+from raftd.storage.data_dir import DB_DIR, DirectoryLock, Folders, without_links
 from raftd.storage.kvstore import LockedError
 from raftd.telemetry.logger import new_log
 from raftwire._transport._waits import Waits, new_rlock, run_uninterrupted, start_thread
@@ -230,14 +230,13 @@ class SharedNode(ClientMethods):
 
     def _changed_link(self) -> str:
         """Describe a link that has ceased to lead to the node's data; empty if there is none."""
-        paths = self._directory, self._directory / DB_DIR
-        for path, folder in zip(paths, self._folders or (), strict=False):
-            if not leads_to(path, folder):
-                return (
-                    f"{path} no longer leads to {folder}, so this process might take over without"
-                    " the node's writes; if the newest data is there, put the link back; if the"
-                    " link is right now, restart this process"
-                )
+        if self._folders and (changed := self._folders.changed_link(self._directory)):
+            path, folder = changed
+            return (
+                f"{path} no longer leads to {folder}, so this process might take over without"
+                " the node's writes; if the newest data is there, put the link back; if the"
+                " link is right now, restart this process"
+            )
         return ""
 
     def _check_unlocked(self) -> None:

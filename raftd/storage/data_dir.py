@@ -34,6 +34,13 @@ class Folders(NamedTuple):
     data_dir: Path
     db: Path
 
+    def changed_link(self, data_dir: Path) -> tuple[Path, Path] | None:
+        """Return a path of ``data_dir`` that no longer leads to its folder, and that folder."""
+        for path, folder in (data_dir, self.data_dir), (data_dir / DB_DIR, self.db):
+            if not leads_to(path, folder):
+                return path, folder
+        return None
+
 
 class DirectoryLock:
     """An exclusive flock on a data directory's LOCK file, which contains the holder's pid.

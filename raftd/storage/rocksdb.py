@@ -150,11 +150,11 @@ class RocksStore:
     ) -> None:
         """Use ``create``, ``open`` or ``open_read_only``; without ``lock`` it is only read."""
         self.data_dir = data_dir
-        self._db_path = data_dir / DB_DIR
+        db_path = data_dir / DB_DIR
         if lock is not None:
-            self._db_path = without_links(self._db_path)
-            lock.require_database(data_dir, self._db_path)
-        self.folders = Folders(data_dir, self._db_path)
+            db_path = without_links(db_path)
+            lock.require_database(data_dir, db_path)
+        self.folders = Folders(data_dir, db_path)
         self._lock = lock
         self._read_only = read_only = lock is None
         self.failure: StoreWriteError | None = None
@@ -171,20 +171,20 @@ class RocksStore:
         self.torn_bytes = 0 if torn is None else torn.size
         # A store that is only read shows the mark that a start would write.
         self._shows_incomplete = read_only and torn is not None and not torn.never_synced
-        wal_found = wal.newest_number(self._db_path)
+        wal_found = wal.newest_number(self.folders.db)
         options = options_for(None, create=create)
         if not read_only:
             _prepare_opening(data_dir, verdict)
         if hold_tables:
             options.set_max_open_files(-1)
         self._budget = MemoryBudget()
-        is_small = not read_only and had_small_compactions(self._db_path)
+        is_small = not read_only and had_small_compactions(self.folders.db)
         with contextlib.ExitStack() as cleanup:
             if not read_only:  # The bounds too, because a migration moves them here.
                 written = DB_DIR, SYNC_MARK_FILE, f"{SIDE_BOUNDS}.json"
                 cleanup.callback(share_with_group, data_dir, *written)
             self._db = open_database(
-                self._db_path,
+                self.folders.db,
                 options,
                 self._budget,
                 cleanup,
@@ -200,7 +200,7 @@ class RocksStore:
                 self._db.close()
                 raise
             self._cleanup = cleanup.pop_all()
-        self._opening = None if read_only else look_at_opening(self._db_path)
+        self._opening = None if read_only else look_at_opening(self.folders.db)
         self._handles = [
             self._db.get_column_family_handle(family.name.lower()) for family in ColumnFamily
         ]
@@ -457,7 +457,7 @@ class RocksStore:
         """Return the newest sequence number, and the number of the newest WAL file."""
         self._check_open()
         try:
-            return Position(self._db.latest_sequence_number(), wal.newest_number(self._db_path))
+            return Position(self._db.latest_sequence_number(), wal.newest_number(self.folders.db))
         except OSError as error:
             self._read_failed(error)
 
@@ -497,7 +497,7 @@ class RocksStore:
         # Otherwise a client that only reads could exceed the quota, which drops the history.
         total = -self.pinned_bytes()
         try:
-            for folder, _, names in os.walk(self._db_path, onerror=give_up):
+            for folder, _, names in os.walk(self.folders.db, onerror=give_up):
                 for name in names:
                     # Compactions delete files during the walk.
                     with contextlib.suppress(FileNotFoundError):
@@ -515,7 +515,7 @@ class RocksStore:
                 RocksDB would still write to its open files, and a restart would not find them.
         """
         try:
-            found = os.statvfs(self._db_path / "CURRENT")
+            found = os.statvfs(self.folders.db / "CURRENT")
         except OSError as error:
             self.failure = StoreWriteError(
                 f"the database is no longer where it was ({error}): it was removed, or its disk was"
