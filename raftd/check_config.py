@@ -190,6 +190,11 @@ def _nearest_existing(path: Path) -> Path:
     return next(each for each in (path, *path.parents) if os.path.exists(each))
 
 
+def _ends_at_link(path: Path) -> bool:
+    """Return whether a link on the way cannot be followed. Its own folder is then not to blame."""
+    return any(os.path.islink(each) and not os.path.exists(each) for each in (path, *path.parents))
+
+
 def _owner_check_applies(directory: Path) -> bool:
     """Return False if root is checking a directory for a service that runs as its owner."""
     return bool(os.geteuid()) or not directory.stat().st_uid
@@ -200,7 +205,7 @@ def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
     parent = _nearest_existing(directory)
     if not parent.is_dir():
         yield f"--data-dir {directory}: {parent} is not a directory"
-    elif not os.access(parent, os.R_OK | os.W_OK | os.X_OK):
+    elif not (_ends_at_link(directory) or os.access(parent, os.R_OK | os.W_OK | os.X_OK)):
         yield f"--data-dir {directory}: {parent} may not be read and written by user {os.geteuid()}"
     else:
         try:

@@ -6,11 +6,16 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from raftctl.ports import free_port
+from raftd.check_config import check_start
+from raftd.config.daemon_config import load
 from raftd.daemon import exit_status
 from raftd.offline import salvage
 from raftd.storage.kvstore import StoreError
@@ -18,6 +23,7 @@ from raftd.storage.log_store import LogStore
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl, run_ctl
 from tests.harness.processes import environment, running_cluster
+from tests.harness.users import as_nobody
 from tests.repo.tree import ROOT
 
 PRECONDITION, DISK, PERMISSION = 4, 74, 77
@@ -119,6 +125,25 @@ def test_an_offline_command_names_a_broken_link_above_the_data(tmp_path):
     (tmp_path / "link").symlink_to(tmp_path / "disk")
     ran = run_ctl("offline", "info", "--data-dir", str(tmp_path / "link" / "data"))
     assert (ran.code, f"{tmp_path}/link is a link" in ran.err) == (PRECONDITION, True)
+
+
+@pytest.mark.parametrize("below", [".", "data"])
+@pytest.mark.parametrize(
+    ("target", "problem"),
+    [("unmounted", "which does not exist"), ("closed/disk", "enter the folders above")],
+)
+def test_the_check_does_not_blame_the_folder_of_a_link(below, target, problem):
+    """A service may seldom write to it, as to /var/lib, and has no need to."""
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        (folder / "closed").mkdir(mode=0)
+        (folder / "link").symlink_to(folder / target)
+        folder.chmod(0o555)
+        place = {"data_dir": str(folder / "link" / below), "admin_socket": f"{name}/admin.sock"}
+        config = load({"node_id": "1", "peers": f"1=127.0.0.1:{free_port()}", **place}, {})
+        check = partial(check_start, config)
+        check()  # Another user may be unable to import what it needs.
+        assert problem in (check() if os.geteuid() else as_nobody(check))[0]
 
 
 def test_a_node_that_begins_in_its_sticky_directory_starts_again(cluster):
