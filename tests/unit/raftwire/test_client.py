@@ -310,10 +310,10 @@ def test_with_a_key_it_is_sent_again_through_the_same_socket(make: Make, node: N
 
 
 def test_the_outcome_includes_earlier_attempts(make: Make, node: Node) -> None:
-    without_handshakes(make)
-    one = node(in_turn(hang_up, always(lambda: refusal(Code.NO_LEADER, retry_after_ms=1))))
+    # A pause beyond the deadline ends the call, so the test needs no short timeout.
+    one = node(in_turn(hang_up, always(lambda: refusal(Code.NO_LEADER, retry_after_ms=600_000))))
     with pytest.raises(AdminError) as caught:
-        make(one.socket)("propose", b"x", "key-1", timeout=0.3)
+        make(one.socket)("propose", b"x", "key-1", timeout=60)
     assert caught.value.outcome is Outcome.UNKNOWN
     assert caught.value.details["last_code"] == "NO_LEADER"
 
