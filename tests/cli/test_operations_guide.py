@@ -107,6 +107,7 @@ class Machines:
         text = text.replace("127.0.0.1:7080", f"127.0.0.1:{self.ports[machine + 4]}")
         text = re.sub(r"\bN=\d", f"N={machine}", text, flags=re.MULTILINE)
         text = re.sub(r"(?<=[\s\"'=:])/(etc|var/lib)\b", rf"{self.root}/\1", text)
+        text = text.replace("raftctl --id $N", "raftctl --socket /run/raftd/$N.sock")
         return text.replace("/run/raftd/", f"{self.root}/run/")
 
     def run(self, text: str, machine: int) -> str:
