@@ -16,7 +16,7 @@ from raftd.consensus.side_files import check_side_files
 from raftd.legacy.directory import is_earlier, readable
 from raftd.legacy.switch import is_being_moved
 from raftd.service.access import group_id
-from raftd.service.unix_socket import SocketInUse, is_stale, require_safe
+from raftd.service.unix_socket import SocketInUse, is_stale, refuse_dead_link, require_safe
 from raftd.snapshot.files import SNAPSHOTS_DIR, check_folder, files_in
 from raftd.state_machine.registry import UnknownStateMachine, create
 from raftd.storage import keys
@@ -27,6 +27,7 @@ from raftd.storage.data_dir import (
     cannot_open,
     check_data_dir,
     check_name,
+    dead_link,
     exists,
     is_initialized,
     leads_to,
@@ -190,11 +191,6 @@ def _nearest_existing(path: Path) -> Path:
     return next(each for each in (path, *path.parents) if os.path.exists(each))
 
 
-def _ends_at_link(path: Path) -> bool:
-    """Return whether a link on the way cannot be followed. Its own folder is then not to blame."""
-    return any(os.path.islink(each) and not os.path.exists(each) for each in (path, *path.parents))
-
-
 def _owner_check_applies(directory: Path) -> bool:
     """Return False if root is checking a directory for a service that runs as its owner."""
     return bool(os.geteuid()) or not directory.stat().st_uid
@@ -203,9 +199,10 @@ def _owner_check_applies(directory: Path) -> bool:
 def _check_data(config: DaemonConfig, running: bool) -> Iterator[str]:
     directory = Path(os.path.abspath(config.data_dir))
     parent = _nearest_existing(directory)
+    is_denied = not os.access(parent, os.R_OK | os.W_OK | os.X_OK)
     if not parent.is_dir():
         yield f"--data-dir {directory}: {parent} is not a directory"
-    elif not (_ends_at_link(directory) or os.access(parent, os.R_OK | os.W_OK | os.X_OK)):
+    elif is_denied and not dead_link(directory):  # Nothing is made in the folder of a link.
         yield f"--data-dir {directory}: {parent} may not be read and written by user {os.geteuid()}"
     else:
         try:
@@ -301,10 +298,11 @@ def _check_migration(config: DaemonConfig, directory: Path, running: bool) -> It
 def _check_admin_socket(config: DaemonConfig, running: bool) -> Iterator[str]:
     path = Path(os.path.abspath(config.admin_socket))
     parent = _nearest_existing(path.parent)
-    if not parent.is_dir() or not os.access(parent, os.W_OK | os.X_OK):
-        yield f"--admin-socket {path}: {parent} is not a directory to write to"
-        return
     try:
+        refuse_dead_link(path.parent)
+        if not parent.is_dir() or not os.access(parent, os.W_OK | os.X_OK):
+            yield f"--admin-socket {path}: {parent} is not a directory to write to"
+            return
         if parent == path.parent and _owner_check_applies(parent):
             require_safe(parent)
         if not (running and os.path.lexists(path) and stat.S_ISSOCK(path.lstat().st_mode)):

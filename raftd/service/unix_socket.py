@@ -16,6 +16,7 @@ from raftd.config.daemon_config import DaemonConfig
 from raftd.service.access import group_id, is_owner
 from raftd.service.connection import AdminConnection as AdminConnection, Connections
 from raftd.service.service import Service
+from raftd.storage.data_dir import dead_link
 from raftd.telemetry.logger import Log
 from raftd.transport.listen import serve
 from raftwire import limits
@@ -73,6 +74,7 @@ class AdminServer(Connections):
 
     def _make_socket(self) -> None:
         path = self._path
+        refuse_dead_link(path.parent)
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         require_safe(path.parent)
         if is_stale(path):
@@ -144,6 +146,13 @@ def _bind(sock: socket.socket, path: Path) -> None:
         sock.bind(f"/proc/self/fd/{directory}/{path.name}")
     finally:
         os.close(directory)
+
+
+def refuse_dead_link(directory: Path) -> None:
+    """Refuse a directory that cannot be made because of a link, as to an unmounted disk."""
+    if link := dead_link(directory):
+        advice = "mount its disk, or correct the link or the permissions on its way (namei -l)"
+        raise OSError(errno.ENOENT, f"the link {link} cannot be followed; {advice}")
 
 
 def require_safe(directory: Path) -> None:

@@ -282,6 +282,12 @@ def broken_link(path: Path) -> str:
     return f"{path} is a link to {path.readlink()}, which does not exist"
 
 
+def dead_link(path: Path) -> Path | None:
+    """Return the symbolic link on the way to a path that cannot be followed, for any reason."""
+    way = (path, *path.parents)
+    return next((each for each in way if os.path.islink(each) and not os.path.exists(each)), None)
+
+
 def require_link_targets(data_dir: Path) -> None:
     """Raise DataDirError if ``db``, or a folder above it, links to a disk that may be unmounted.
 
@@ -349,9 +355,13 @@ def io_errors(data_dir: Path) -> Iterator[None]:
 def cannot_open(path: Path, error: BaseException) -> StoreReadError:
     """Return the error for data that cannot be opened because a system call failed."""
     fault = explain(error)
+    text, advice = fault.text, fault.advice
+    if isinstance(error, OSError) and error.errno == errno.ELOOP:
+        text = "symbolic links form a loop, or one is in the place of a file"
+        advice = "correct the link (namei -l)"
     return StoreReadError(
-        f"the data in {path} cannot be opened: {fault.text} ({error}); the data may well be"
-        f" intact; {fault.advice}, then start the node again or repeat the command"
+        f"the data in {path} cannot be opened: {text} ({error}); the data may well be"
+        f" intact; {advice}, then start the node again or repeat the command"
     )
 
 

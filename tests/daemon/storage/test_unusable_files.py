@@ -22,7 +22,7 @@ from raftd.storage.kvstore import StoreError
 from raftd.storage.log_store import LogStore
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl, run_ctl
-from tests.harness.processes import environment, running_cluster
+from tests.harness.processes import DEADLINE, environment, running_cluster
 from tests.harness.users import as_nobody
 from tests.repo.tree import ROOT
 
@@ -130,7 +130,11 @@ def test_an_offline_command_names_a_broken_link_above_the_data(tmp_path):
 @pytest.mark.parametrize("below", [".", "data"])
 @pytest.mark.parametrize(
     ("target", "problem"),
-    [("unmounted", "which does not exist"), ("closed/disk", "enter the folders above")],
+    [
+        ("unmounted", "which does not exist"),
+        ("closed/disk", "enter the folders above"),
+        ("link", "symbolic links form a loop"),
+    ],
 )
 def test_the_check_does_not_blame_the_folder_of_a_link(below, target, problem):
     """A service may seldom write to it, as to /var/lib, and has no need to."""
@@ -144,6 +148,19 @@ def test_the_check_does_not_blame_the_folder_of_a_link(below, target, problem):
         check = partial(check_start, config)
         check()  # Another user may be unable to import what it needs.
         assert problem in (check() if os.geteuid() else as_nobody(check))[0]
+
+
+@pytest.mark.parametrize("below", [".", "run"])
+@pytest.mark.parametrize("target", ["unmounted", "link"])
+def test_the_check_and_the_start_name_a_broken_link_above_the_socket(short_dir, below, target):
+    link = short_dir / "link"
+    link.symlink_to(short_dir / target)
+    command = [sys.executable, "-m", "raftd", "--id", "1", "--peers", f"1=127.0.0.1:{free_port()}"]
+    command += ["--data-dir", short_dir / "data", "--admin-socket", link / below / "admin.sock"]
+    run = partial(subprocess.run, env=environment(), capture_output=True, timeout=DEADLINE)
+    for ran, status in (run([*command, "--check-config"]), 2), (run(command), 1):
+        assert f"the link {link} cannot be followed" in ran.stderr.decode()
+        assert ran.returncode == status
 
 
 def test_a_node_that_begins_in_its_sticky_directory_starts_again(cluster):
