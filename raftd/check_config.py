@@ -299,7 +299,8 @@ def _check_admin_socket(config: DaemonConfig, running: bool) -> Iterator[str]:
     path = Path(os.path.abspath(config.admin_socket))
     parent = _nearest_existing(path.parent)
     try:
-        refuse_dead_link(path.parent)
+        if not _awaits_data_dir(path.parent, config.data_dir):
+            refuse_dead_link(path.parent)
         if not parent.is_dir() or not os.access(parent, os.W_OK | os.X_OK):
             yield f"--admin-socket {path}: {parent} is not a directory to write to"
             return
@@ -314,6 +315,14 @@ def _check_admin_socket(config: DaemonConfig, running: bool) -> Iterator[str]:
     group = group_id(config.admin_group) if config.admin_group is not None else None
     if group is not None and os.geteuid() and group not in (os.getegid(), *os.getgroups()):
         yield f"--admin-group: user {os.geteuid()} is not in the group {config.admin_group}"
+
+
+def _awaits_data_dir(folder: Path, data_dir: Path) -> bool:
+    """Return whether a link above a folder gets its target when a start makes ``data_dir``."""
+    link = dead_link(folder.parent)
+    if link is None or dead_link(Path(os.path.abspath(data_dir))):
+        return False
+    return Path(os.path.realpath(data_dir)).is_relative_to(os.path.realpath(link))
 
 
 def _ask_for_addresses(config: DaemonConfig) -> list[str] | None:

@@ -151,7 +151,9 @@ def _bind(sock: socket.socket, path: Path) -> None:
 def refuse_dead_link(directory: Path) -> None:
     """Refuse a directory that cannot be made because of a link, as to an unmounted disk."""
     if link := dead_link(directory):
-        advice = "mount its disk, or correct the link or the permissions on its way (namei -l)"
+        if link == directory:  # A target would not help.
+            require_safe(directory)
+        advice = "mount its disk, make its target, or correct it (namei -l)"
         raise OSError(errno.ENOENT, f"the link {link} cannot be followed; {advice}")
 
 

@@ -3,6 +3,7 @@
 The check may run inside the node, where closing ``db/LOCK`` would release RocksDB's lock.
 """
 
+import errno
 import os
 from pathlib import Path
 from typing import Final
@@ -25,6 +26,8 @@ _READ_IN_DB: Final = ("CURRENT", "IDENTITY", "MANIFEST-*", "[0-9]*.log", "[0-9]*
 
 def check_access_for_new(data_dir: Path) -> None:
     """Raise OSError if a new store could not replace the remains of an unfinished one."""
+    if os.path.islink(lock := data_dir / LOCK_FILE):  # It is opened with O_NOFOLLOW.
+        raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(lock))
     for name in _WRITTEN:
         _require(data_dir / name, os.R_OK | os.W_OK)
 

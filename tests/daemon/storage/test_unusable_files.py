@@ -150,17 +150,37 @@ def test_the_check_does_not_blame_the_folder_of_a_link(below, target, problem):
         assert problem in (check() if os.geteuid() else as_nobody(check))[0]
 
 
-@pytest.mark.parametrize("below", [".", "run"])
-@pytest.mark.parametrize("target", ["unmounted", "link"])
-def test_the_check_and_the_start_name_a_broken_link_above_the_socket(short_dir, below, target):
-    link = short_dir / "link"
-    link.symlink_to(short_dir / target)
+def run_raftd(folder, socket, *flags):
+    """Return the exit status and the errors of a node with its data in ``folder / "data"``."""
     command = [sys.executable, "-m", "raftd", "--id", "1", "--peers", f"1=127.0.0.1:{free_port()}"]
-    command += ["--data-dir", short_dir / "data", "--admin-socket", link / below / "admin.sock"]
-    run = partial(subprocess.run, env=environment(), capture_output=True, timeout=DEADLINE)
-    for ran, status in (run([*command, "--check-config"]), 2), (run(command), 1):
-        assert f"the link {link} cannot be followed" in ran.stderr.decode()
-        assert ran.returncode == status
+    command += ["--data-dir", folder / "data", "--admin-socket", folder / socket, *flags]
+    ran = subprocess.run(
+        command, env=environment(), capture_output=True, text=True, timeout=DEADLINE, check=False
+    )
+    return ran.returncode, ran.stderr
+
+
+@pytest.mark.parametrize(
+    ("link", "target", "socket", "problem", "status"),
+    [
+        ("link", "unmounted", "link/run/s", "link cannot be followed", 1),
+        ("link", "link", "link/run/s", "link cannot be followed", 1),
+        ("link", "unmounted", "link/s", "give the socket a path in a real one", 1),
+        ("data", "unmounted", "data/run/s", "which does not exist", PRECONDITION),
+        ("data/LOCK", "lock", "s", "correct the link", DISK),
+    ],
+)
+def test_the_check_and_the_start_agree_on_a_link(short_dir, link, target, socket, problem, status):
+    (short_dir / link).parent.mkdir(mode=0o700, exist_ok=True)
+    (short_dir / link).symlink_to(short_dir / target)
+    for flags, expected in (["--check-config"], 2), ([], status):
+        ended, errors = run_raftd(short_dir, socket, *flags)
+        assert (ended, problem in errors) == (expected, True), errors
+
+
+def test_the_check_passes_a_link_to_the_directory_that_the_start_makes(short_dir):
+    (short_dir / "link").symlink_to("data")
+    assert run_raftd(short_dir, "link/run/s", "--check-config") == (0, "")
 
 
 def test_a_node_that_begins_in_its_sticky_directory_starts_again(cluster):
