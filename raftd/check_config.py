@@ -297,10 +297,11 @@ def _check_migration(config: DaemonConfig, directory: Path, running: bool) -> It
 
 def _check_admin_socket(config: DaemonConfig, running: bool) -> Iterator[str]:
     path = Path(os.path.abspath(config.admin_socket))
+    if _awaits_data_dir(path.parent, config.data_dir):
+        path = Path(os.path.realpath(path))
     parent = _nearest_existing(path.parent)
     try:
-        if not _awaits_data_dir(path.parent, config.data_dir):
-            refuse_dead_link(path.parent)
+        refuse_dead_link(path.parent)
         if not parent.is_dir() or not os.access(parent, os.W_OK | os.X_OK):
             yield f"--admin-socket {path}: {parent} is not a directory to write to"
             return
@@ -322,7 +323,7 @@ def _awaits_data_dir(folder: Path, data_dir: Path) -> bool:
     link = dead_link(folder.parent)
     if link is None or dead_link(Path(os.path.abspath(data_dir))):
         return False
-    return Path(os.path.realpath(data_dir)).is_relative_to(os.path.realpath(link))
+    return Path(os.path.realpath(data_dir), SNAPSHOTS_DIR).is_relative_to(os.path.realpath(link))
 
 
 def _ask_for_addresses(config: DaemonConfig) -> list[str] | None:

@@ -153,8 +153,11 @@ def refuse_dead_link(directory: Path) -> None:
     if link := dead_link(directory):
         if link == directory:  # A target would not help.
             require_safe(directory)
-        advice = "mount its disk, make its target, or correct it (namei -l)"
-        raise OSError(errno.ENOENT, f"the link {link} cannot be followed; {advice}")
+        raise OSError(
+            errno.ENOENT,
+            f"the link {link} cannot be followed; mount its disk, make its target, or correct the"
+            " link or the permissions on its way (namei -l)",
+        )
 
 
 def require_safe(directory: Path) -> None:

@@ -127,6 +127,13 @@ def test_an_offline_command_names_a_broken_link_above_the_data(tmp_path):
     assert (ran.code, f"{tmp_path}/link is a link" in ran.err) == (PRECONDITION, True)
 
 
+def check_without_root(data_dir, socket):
+    place = {"data_dir": str(data_dir), "admin_socket": str(socket)}
+    config = load({"node_id": "1", "peers": f"1=127.0.0.1:{free_port()}", **place}, {})
+    problems = check_start(config)  # Another user may be unable to import what it needs.
+    return problems if os.geteuid() else as_nobody(partial(check_start, config))
+
+
 @pytest.mark.parametrize("below", [".", "data"])
 @pytest.mark.parametrize(
     ("target", "problem"),
@@ -143,11 +150,9 @@ def test_the_check_does_not_blame_the_folder_of_a_link(below, target, problem):
         (folder / "closed").mkdir(mode=0)
         (folder / "link").symlink_to(folder / target)
         folder.chmod(0o555)
-        place = {"data_dir": str(folder / "link" / below), "admin_socket": f"{name}/admin.sock"}
-        config = load({"node_id": "1", "peers": f"1=127.0.0.1:{free_port()}", **place}, {})
-        check = partial(check_start, config)
-        check()  # Another user may be unable to import what it needs.
-        assert problem in (check() if os.geteuid() else as_nobody(check))[0]
+        data, socket = check_without_root(folder / "link" / below, folder / "link" / "run" / "s")
+        assert problem in data
+        assert "correct the link or the permissions on its way" in socket
 
 
 def run_raftd(folder, socket, *flags):
@@ -178,9 +183,15 @@ def test_the_check_and_the_start_agree_on_a_link(short_dir, link, target, socket
         assert (ended, problem in errors) == (expected, True), errors
 
 
-def test_the_check_passes_a_link_to_the_directory_that_the_start_makes(short_dir):
-    (short_dir / "link").symlink_to("data")
-    assert run_raftd(short_dir, "link/run/s", "--check-config") == (0, "")
+@pytest.mark.parametrize("target", ["own/data", "own/data/snapshots"])
+def test_the_check_passes_a_link_to_a_directory_that_the_start_makes(target):
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        (folder / "own").mkdir()
+        (folder / "own").chmod(0o1777)
+        (folder / "link").symlink_to(target)
+        folder.chmod(0o555)
+        assert check_without_root(folder / "own" / "data", folder / "link" / "run" / "s") == []
 
 
 def test_a_node_that_begins_in_its_sticky_directory_starts_again(cluster):
