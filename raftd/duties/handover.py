@@ -7,7 +7,7 @@ The reasons, in this order:
 * In a partial partition another voter reaches more members, so fewer are left without a leader.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Mapping, Set
 from typing import Final, NamedTuple
 
 from raftd.consensus.causes import Problem
@@ -15,6 +15,12 @@ from raftd.consensus.loop import RaftLoop
 
 _OUTRANKED_CHECKS: Final = 3
 """Checks to wait before handing over, because peers connect to a restarted node one by one."""
+_REPORTING_CHECKS: Final = 20
+"""The same if this node still gets reports from the members that only another voter reaches.
+
+Such a member may merely be slow. Then the link that carries its entries times out while the idle
+ones stay up, and the next leader would fare no better.
+"""
 _RETRY_SECONDS: Final = 300.0
 """Time before a voter is asked again to lead for the same snapshot. All disks may be as small."""
 
@@ -36,6 +42,7 @@ class Handover:
     def __init__(self, node: RaftLoop) -> None:
         self._node = node
         self._outranked_checks = 0  # Consecutive ones in which another voter reached more.
+        self._silent_checks = 0  # Those in which it reached a member that sent no reports here.
         self._attempts: dict[int, _Attempt] = {}
 
     def check(
@@ -45,20 +52,30 @@ class Handover:
         node = self._node
         self._forget_attempts(unreached, refusals)
         if not node.is_leader:
-            self._outranked_checks = 0
+            self._outranked_checks = self._silent_checks = 0
             return
         writable = unreached.keys() - refusals.keys()
         # Proposals wait during a transfer, and one to a lagging voter would fail again and again.
         lagging = {k for k, lag in node.cluster.sync.lagging(()).items() if lag.blocks_commits}
         able = {peer_id: unreached[peer_id] for peer_id in writable - lagging}
-        missing = {k for k in node.raft.prs.ids() if k != node.id and not node.cluster.reachable(k)}
-        better = {peer_id for peer_id in able if able[peer_id] < missing}
-        self._outranked_checks = self._outranked_checks + 1 if better else 0
+        better = self._reaching_more(able, reporting=unreached.keys())
         if node.id in refusals:
             if not self._transfer(refusals[node.id].text, able.keys()):
                 self._for_snapshot(able, applied)
-        elif not self._for_snapshot(able, applied) and self._outranked_checks >= _OUTRANKED_CHECKS:
+        elif not self._for_snapshot(able, applied) and better:
             self._transfer("it reaches more members", better)
+
+    def _reaching_more(self, able: _Unreached, reporting: Set[int]) -> set[int]:
+        """Count a check; return the members that reach more than this node, if that has lasted."""
+        node = self._node
+        missing = {k for k in node.raft.prs.ids() if k != node.id and not node.cluster.reachable(k)}
+        better = {peer_id for peer_id in able if able[peer_id] < missing}
+        reach_silent = {peer_id for peer_id in better if missing - able[peer_id] - reporting}
+        self._outranked_checks = self._outranked_checks + 1 if better else 0
+        self._silent_checks = self._silent_checks + 1 if reach_silent else 0
+        if self._outranked_checks >= _REPORTING_CHECKS:
+            return better
+        return reach_silent if self._silent_checks >= _OUTRANKED_CHECKS else set()
 
     def _forget_attempts(self, unreached: _Unreached, full: Container[int]) -> None:
         """Give a voter another turn after a while, or once another obstacle has ended."""

@@ -19,7 +19,7 @@ _BY_KIND: Final = {
         "serving": "The data is open, all sockets listen.",
         "stopping": "Shutting down: the node hands over leadership and finishes its requests.",
         "stopping at once": "A second stop signal ends the graceful shutdown.",
-        "handing leadership over": "This leader is stopping, takes no writes, or is outvoted.",
+        "handing leadership over": "Another voter should lead, or this one stops; see `reason`.",
         "the stop was not orderly": "A shutdown step failed; no data is lost.",
         "stopped": "The shutdown is complete.",
         "raftd stops": "The daemon exits because of an error; gives the reason and the status.",

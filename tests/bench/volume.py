@@ -96,7 +96,7 @@ def move(folder: Path, load: Load, gigabytes: float, limits: Limits, say: Say) -
         *_exceeded("memory of the receiver", peaks[4], limits.memory_mb),
     ]
     if elections:
-        problems.append(f"{elections} elections meanwhile")
+        problems.append("\n".join([f"{elections} elections meanwhile:", *_election_lines(ours)]))
     if not all(row.agrees for row in rows) or len(rows) != 4:
         problems.append(f"the new node's state is another: {rows}")
     return {
@@ -112,6 +112,17 @@ def move(folder: Path, load: Load, gigabytes: float, limits: Limits, say: Say) -
         "failed_writes": busy["failed"],
         "problems": problems,
     }
+
+
+def _election_lines(ours: Cluster) -> list[str]:
+    """Return the log lines that explain an election; the logs are deleted with the cluster."""
+    events = ("leadership", "peer unreachable", "stepping down", "stood still")
+    return [
+        line
+        for id_ in ours.ids
+        for line in (ours.folder / f"{id_}.log").read_text(encoding="utf-8").splitlines()
+        if any(event in line for event in events)
+    ]
 
 
 def _move_to(ours: Cluster, leader: int, say: Say) -> dict[str, Any]:

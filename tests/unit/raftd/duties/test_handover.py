@@ -30,11 +30,11 @@ class Leader:
     def _best(self, among, old):
         return min(among & ({2, 3} if old else self.new_voters) - self.missing, default=0)
 
-    def asks(self):
-        """Return the targets of five checks."""
+    def asks(self, checks=5):
+        """Return the targets of so many checks."""
         asked = []
         self.node.raw.transfer_leader = asked.append
-        for _ in range(5):
+        for _ in range(checks):
             self._handover.check(self.unreached, self.refusals, self.applied)
         return asked
 
@@ -84,3 +84,49 @@ def test_neither_a_lagging_voter_nor_a_learner_counts_for_reaching_more_members(
     assert leader.asks() == []
     leader.unserved = [3]
     assert leader.asks() == [2]
+
+
+def outranked(missing):
+    """Return a leader whose links to `missing` are down, while voter 2 reaches all."""
+    leader = Leader()
+    leader.missing, leader.unserved = missing, []
+    return leader
+
+
+@pytest.mark.parametrize("missing", [{5}, {4, 5}])
+def test_a_voter_that_reaches_a_silent_member_takes_over_soon(missing):
+    assert outranked(missing).asks(3) == [2]
+
+
+@pytest.mark.parametrize("slow", [3, 4])
+def test_a_member_that_still_reports_has_time_to_accept_a_new_link(slow):
+    leader = outranked({slow})
+    for _ in range(3):
+        leader.missing = {slow}
+        assert leader.asks(19) == []
+        leader.missing = set()
+        assert leader.asks(1) == []
+    leader.missing = {slow}
+    assert leader.asks(20) == [2]  # The link may work in one direction only.
+
+
+def test_a_late_report_does_not_end_that_time():
+    leader = outranked({4})
+    for _ in range(3):
+        assert leader.asks(4) == []
+        del leader.unreached[4]
+        assert leader.asks(2) == []
+        leader.unreached[4] = set()
+
+
+def test_a_dead_member_does_not_end_that_time():
+    leader = outranked({4, 5})
+    leader.unreached[2] = {5}
+    assert leader.asks(19) == []
+
+
+def test_that_time_begins_anew_in_each_term_as_leader():
+    leader = outranked({4})
+    for leads in (True, False, True):
+        leader.node.is_leader = leads
+        assert leader.asks(19) == []
