@@ -355,13 +355,9 @@ def io_errors(data_dir: Path) -> Iterator[None]:
 def cannot_open(path: Path, error: BaseException) -> StoreReadError:
     """Return the error for data that cannot be opened because a system call failed."""
     fault = explain(error)
-    text, advice = fault.text, fault.advice
-    if isinstance(error, OSError) and error.errno == errno.ELOOP:
-        text = "symbolic links form a loop, or one is in the place of a file"
-        advice = "correct the link (namei -l)"
     return StoreReadError(
-        f"the data in {path} cannot be opened: {text} ({error}); the data may well be"
-        f" intact; {advice}, then start the node again or repeat the command"
+        f"the data in {path} cannot be opened: {fault.text} ({error}); the data may well be"
+        f" intact; {fault.advice}, then start the node again or repeat the command"
     )
 
 

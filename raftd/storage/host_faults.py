@@ -29,6 +29,11 @@ class HostFault(Enum):
         "give the directory and all its files to the user that raftd runs as (ls -lR, chown -R)"
         " and let it enter the folders above (namei -l)",
     )
+    LINK_LOOP = (
+        74,
+        "symbolic links form a loop, or one is in the place of a file",
+        "correct the link (namei -l)",
+    )
     HOST_LIMIT = (
         71,
         "a limit of the process or the host is reached",
@@ -75,4 +80,6 @@ def host_fault(error: BaseException | None) -> HostFault | None:
 
 def explain(error: BaseException) -> HostFault:
     """Return the condition to report for a failed system call."""
+    if isinstance(error, OSError) and error.errno == errno.ELOOP:
+        return HostFault.LINK_LOOP  # Not in `host_fault`, whose result decides the exit status.
     return host_fault(error) or HostFault.DISK_ERROR

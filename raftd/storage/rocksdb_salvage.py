@@ -278,7 +278,7 @@ def _copy_evidence(data_dir: Path, target: Path) -> bool:
         except FileNotFoundError:
             continue
         except OSError as error:
-            if explain(error) is not HostFault.DISK_ERROR:
+            if explain(error) not in (HostFault.DISK_ERROR, HostFault.LINK_LOOP):
                 raise
             is_whole = False
         else:
