@@ -12,9 +12,13 @@ from typing import Final, NamedTuple
 
 from raftd.consensus.causes import Problem
 from raftd.consensus.loop import RaftLoop
+from raftd.transport.links import SILENT_CHECKS
 
-_OUTRANKED_CHECKS: Final = 3
-"""Checks to wait before handing over, because peers connect to a restarted node one by one."""
+_OUTRANKED_CHECKS: Final = SILENT_CHECKS + 2
+"""Checks to wait before handing over, because peers connect to a restarted node one by one.
+
+It outlasts the time for which one frame of a stalled member makes a voter count it as reached.
+"""
 _REPORTING_CHECKS: Final = 20
 """The same if this node still gets reports from the members that only another voter reaches.
 
@@ -41,8 +45,10 @@ class Handover:
 
     def __init__(self, node: RaftLoop) -> None:
         self._node = node
-        self._outranked_checks = 0  # Consecutive ones in which another voter reached more.
-        self._silent_checks = 0  # Those in which it reached a member that sent no reports here.
+        # For each member, the consecutive checks in which it reached more than this node.
+        self._outranked_checks: dict[int, int] = {}
+        # Those in which it reached a member that sent no reports here.
+        self._silent_checks: dict[int, int] = {}
         self._attempts: dict[int, _Attempt] = {}
 
     def check(
@@ -52,7 +58,7 @@ class Handover:
         node = self._node
         self._forget_attempts(unreached, refusals)
         if not node.is_leader:
-            self._outranked_checks = self._silent_checks = 0
+            self._outranked_checks, self._silent_checks = {}, {}
             return
         writable = unreached.keys() - refusals.keys()
         # Proposals wait during a transfer, and one to a lagging voter would fail again and again.
@@ -71,11 +77,14 @@ class Handover:
         missing = {k for k in node.raft.prs.ids() if k != node.id and not node.cluster.reachable(k)}
         better = {peer_id for peer_id in able if able[peer_id] < missing}
         reach_silent = {peer_id for peer_id in better if missing - able[peer_id] - reporting}
-        self._outranked_checks = self._outranked_checks + 1 if better else 0
-        self._silent_checks = self._silent_checks + 1 if reach_silent else 0
-        if self._outranked_checks >= _REPORTING_CHECKS:
-            return better
-        return reach_silent if self._silent_checks >= _OUTRANKED_CHECKS else set()
+        self._outranked_checks = {k: self._outranked_checks.get(k, 0) + 1 for k in better}
+        self._silent_checks = {k: self._silent_checks.get(k, 0) + 1 for k in reach_silent}
+        return {
+            peer_id
+            for peer_id in better
+            if self._outranked_checks[peer_id] >= _REPORTING_CHECKS
+            or self._silent_checks.get(peer_id, 0) >= _OUTRANKED_CHECKS
+        }
 
     def _forget_attempts(self, unreached: _Unreached, full: Container[int]) -> None:
         """Give a voter another turn after a while, or once another obstacle has ended."""

@@ -7,6 +7,7 @@ import pytest
 from raftd.consensus.causes import write_refusal
 from raftd.consensus.sync import Lag
 from raftd.duties.handover import Handover
+from raftd.transport.links import SILENT_CHECKS
 
 FULL = write_refusal("full", "")
 
@@ -95,7 +96,18 @@ def outranked(missing):
 
 @pytest.mark.parametrize("missing", [{5}, {4, 5}])
 def test_a_voter_that_reaches_a_silent_member_takes_over_soon(missing):
-    assert outranked(missing).asks(3) == [2]
+    assert outranked(missing).asks(5) == [2]
+
+
+@pytest.mark.parametrize("learner_misses", [{5}, set()])
+def test_one_frame_of_a_stalled_member_to_another_voter_moves_nothing(learner_misses):
+    leader = outranked({5})
+    leader.unreached[4] = learner_misses
+    for _ in range(3):
+        leader.unreached[2] = set()
+        assert leader.asks(SILENT_CHECKS + 1) == []  # The first check only notes the frame.
+        leader.unreached[2] = {5}
+        assert leader.asks(1) == []
 
 
 @pytest.mark.parametrize("slow", [3, 4])
