@@ -19,7 +19,7 @@ from raftd.offline.opening import WrongNode
 from raftd.offline.protocol import Arguments, Result, emit
 from raftd.offline.recover import RecoveryRefused
 from raftd.snapshot.format import SnapshotDamaged, SnapshotError, SnapshotRefused
-from raftd.storage.host_faults import host_fault
+from raftd.storage.host_faults import HostFault, explain, host_fault
 from raftd.storage.identity import IdentityError, LaterFormat, NotInitialized, WrongStateMachine
 from raftd.storage.kvstore import (
     CorruptionError,
@@ -88,11 +88,12 @@ def _report(error: Exception) -> tuple[str, str, int]:
     """Return the code, the message and the exit status for an error."""
     message = str(error) or type(error).__name__
     fault = None if isinstance(error, CorruptionError) else host_fault(error)
+    cause = explain(error)
+    if isinstance(error, OSError | MemoryError) and (fault or cause is HostFault.LINK_LOOP):
+        message = f"{cause.text} ({message}); {cause.advice}"
     if fault is None:
         _, code, status = next(each for each in _ERRORS if isinstance(error, each[0]))
         return code, message, status
-    if isinstance(error, OSError | MemoryError):
-        message = f"{fault.text} ({message}); {fault.advice}"
     return fault.name, message, fault.status
 
 

@@ -61,7 +61,7 @@ def run(arguments: Arguments) -> Result:
     # A failing disk is often mounted read-only. It cannot be locked, but no node can run on it.
     read_only = not os.access(arguments["data_dir"], os.W_OK)
     with locked({**arguments, "read_only": read_only}) as source:
-        if target.resolve().is_relative_to(source.resolve()):
+        if Path(os.path.realpath(target)).is_relative_to(os.path.realpath(source)):
             raise DataDirError(f"--to {target} is the damaged directory, or lies in it")
         require_link_targets(source)
         if not exists(source / DB_DIR):

@@ -21,7 +21,7 @@ from raftd.snapshot.format import (
     SnapshotRefused,
     StreamReader,
 )
-from raftd.storage.data_dir import broken_link, exists, io_errors
+from raftd.storage.data_dir import broken_link, ensure_folder, exists, io_errors
 from raftd.storage.kvstore import UNREADABLE, StoreReadError
 from raftwire._folders import sync_dir
 from raftwire.limits import MIB
@@ -155,7 +155,7 @@ class PartialFile:
 
     def __init__(self, path: Path, offset: int = 0) -> None:
         """Open the file for writing at ``offset``, and truncate it there."""
-        path.parent.mkdir(mode=0o700, exist_ok=True)
+        ensure_folder(path.parent)
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
         os.ftruncate(fd, offset)
         self.path = path
@@ -269,7 +269,7 @@ class SnapshotStore:
         self._cluster_id = cluster_id
         with io_errors(self.directory):
             check_folder(self.directory)
-            self.directory.mkdir(mode=0o700, exist_ok=True)
+            ensure_folder(self.directory)
             paths = sorted(self.directory.iterdir())
         self._receiver: PartialDownload | None = None
         self._files: dict[str, SnapshotFile] = {}

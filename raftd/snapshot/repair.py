@@ -26,6 +26,7 @@ from raftd.failpoints import hit
 from raftd.snapshot.files import SnapshotFile, SnapshotStore
 from raftd.snapshot.install import Stager
 from raftd.snapshot.make import SnapshotMaker
+from raftd.storage.data_dir import ensure_folder
 from raftd.storage.host_faults import explain
 from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
@@ -185,7 +186,7 @@ class Repair:
 
     async def _save(self, path: Path) -> None:
         def move(file: SnapshotFile) -> None:
-            path.parent.mkdir(mode=0o700, exist_ok=True)
+            ensure_folder(path.parent)
             file.path.replace(path)
             sync_dir(path.parent)
             sync_dir(path.parent.parent)

@@ -361,6 +361,15 @@ def cannot_open(path: Path, error: BaseException) -> StoreReadError:
     )
 
 
+def ensure_folder(path: Path) -> None:
+    """Create a folder in a data directory, unless it is there."""
+    try:
+        path.mkdir(mode=0o700, exist_ok=True)
+    except FileExistsError:
+        path.stat()  # For a link that cannot be followed, this raises the real reason.
+        raise
+
+
 def bytes_in(directory: Path) -> int:
     """Return the total size of the files below ``directory``."""
     total = 0

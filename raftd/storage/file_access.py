@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from raftd.storage.bounds import SIDE_BOUNDS
-from raftd.storage.data_dir import DB_DIR, LOCK_FILE, access_error
+from raftd.storage.data_dir import DB_DIR, LOCK_FILE, access_error, exists
 from raftd.storage.incomplete import SIDE_INCOMPLETE
 from raftd.storage.refused import SIDE_REFUSED
 from raftd.storage.rocksdb_opening import ROCKSDICT_FILE
@@ -46,5 +46,5 @@ def check_access(data_dir: Path) -> None:
 
 def _require(path: Path, mode: int) -> None:
     # A running node creates and deletes files, so a refusal counts only for one that stays.
-    if os.path.exists(path) and not os.access(path, mode) and os.path.exists(path):
+    if exists(path) and not os.access(path, mode) and exists(path):
         raise access_error(path)

@@ -2,6 +2,7 @@
 
 import errno
 import os
+from collections.abc import Mapping
 from enum import Enum
 from typing import Final
 
@@ -61,25 +62,29 @@ _BY_NUMBER: Final = {
     errno.EFBIG: HostFault.HOST_LIMIT,
     errno.ENOMEM: HostFault.HOST_LIMIT,
 }
+# Not a condition of the host: a loop has no exit status of its own, and salvage may skip it.
+_WITH_LINK_LOOP: Final = {**_BY_NUMBER, errno.ELOOP: HostFault.LINK_LOOP}
 
 
 def host_fault(error: BaseException | None) -> HostFault | None:
     """Return the condition of the host that caused ``error``, directly or not; None if none did."""
-    while error is not None:
-        if isinstance(error, MemoryError):
-            return HostFault.HOST_LIMIT
-        if isinstance(error, OSError) and error.errno is not None:
-            return _BY_NUMBER.get(error.errno)
-        if type(error) is Exception or isinstance(error, OSError):
-            # rocksdict raises these, with the system's words and without a number.
-            text = str(error)
-            return next((v for k, v in _BY_NUMBER.items() if os.strerror(k) in text), None)
-        error = error.__cause__
-    return None
+    return _find(error, _BY_NUMBER)
 
 
 def explain(error: BaseException) -> HostFault:
     """Return the condition to report for a failed system call."""
-    if isinstance(error, OSError) and error.errno == errno.ELOOP:
-        return HostFault.LINK_LOOP  # Not in `host_fault`, whose result decides the exit status.
-    return host_fault(error) or HostFault.DISK_ERROR
+    return _find(error, _WITH_LINK_LOOP) or HostFault.DISK_ERROR
+
+
+def _find(error: BaseException | None, by_number: Mapping[int, HostFault]) -> HostFault | None:
+    while error is not None:
+        if isinstance(error, MemoryError):
+            return HostFault.HOST_LIMIT
+        if isinstance(error, OSError) and error.errno is not None:
+            return by_number.get(error.errno)
+        if type(error) is Exception or isinstance(error, OSError):
+            # rocksdict raises these, with the system's words and without a number.
+            text = str(error)
+            return next((v for k, v in by_number.items() if os.strerror(k) in text), None)
+        error = error.__cause__
+    return None

@@ -26,7 +26,7 @@ from tests.harness.processes import DEADLINE, environment, running_cluster
 from tests.harness.users import as_nobody
 from tests.repo.tree import ROOT
 
-PRECONDITION, DISK, PERMISSION = 4, 74, 77
+PRECONDITION, QUOTA, DISK, PERMISSION = 4, 8, 74, 77
 
 
 @pytest.fixture(scope="module")
@@ -296,3 +296,44 @@ def test_a_failed_read_names_its_file(cluster, monkeypatch, pattern):
         with pytest.raises(StoreError, match=f"{os.strerror(errno.EIO)}: '{failing}'") as caught:
             open_store(data)
         assert exit_status(caught.value) == DISK
+
+
+def make_loop(path):
+    path.rename(path.with_name("away"))
+    path.symlink_to(path.name)
+
+
+def mend_loop(path):
+    path.unlink()
+    path.with_name("away").rename(path)
+
+
+@pytest.mark.parametrize("pattern", ["db", "db/LOCK", "db/CURRENT", "db/*.log", "db/MANIFEST-*"])
+def test_every_command_names_a_loop_of_links(cluster, tmp_path, pattern):
+    node = cluster[1]
+    make_loop(path := max(node.data_dir.glob(pattern)))
+    assert "correct the link" in node.check_config().stderr
+    error = raftctl(
+        "offline", "salvage", "--data-dir", node.data_dir, "--to", tmp_path / "new", expect=1
+    )
+    assert "correct the link" in error["message"]
+    status, message = failed_start(node)
+    assert (status, "correct the link" in message) == (DISK, True)
+    mend_loop(path)
+    require_value(cluster)
+
+
+def test_a_running_node_names_a_loop_in_the_place_of_its_snapshots(cluster):
+    require_value(cluster)
+    make_loop(path := cluster[1].data_dir / "snapshots")
+    error = raftctl("snapshot", "create", node=cluster[1], expect=QUOTA)
+    assert "correct the link" in error["hint"]
+    mend_loop(path)
+    raftctl("snapshot", "create", node=cluster[1])
+
+
+def test_salvage_refuses_a_target_below_a_loop_of_links(cluster, tmp_path):
+    (tmp_path / "link").symlink_to("link")
+    place = ("--data-dir", cluster[1].data_dir, "--to", tmp_path / "link" / "new")
+    error = raftctl("offline", "salvage", *place, expect=PRECONDITION)
+    assert "cannot be created" in error["message"]
