@@ -45,8 +45,9 @@ class Handover:
 
     def __init__(self, node: RaftLoop) -> None:
         self._node = node
-        # For each member, the consecutive checks in which it reached more than this node.
-        self._outranked_checks: dict[int, int] = {}
+        self._outranked_checks = 0  # Consecutive ones in which any member reached more.
+        # For each member, the consecutive checks in which it did.
+        self._better_checks: dict[int, int] = {}
         # Those in which it reached a member that sent no reports here.
         self._silent_checks: dict[int, int] = {}
         self._attempts: dict[int, _Attempt] = {}
@@ -58,7 +59,7 @@ class Handover:
         node = self._node
         self._forget_attempts(unreached, refusals)
         if not node.is_leader:
-            self._outranked_checks, self._silent_checks = {}, {}
+            self._outranked_checks, self._better_checks, self._silent_checks = 0, {}, {}
             return
         writable = unreached.keys() - refusals.keys()
         # Proposals wait during a transfer, and one to a lagging voter would fail again and again.
@@ -77,14 +78,13 @@ class Handover:
         missing = {k for k in node.raft.prs.ids() if k != node.id and not node.cluster.reachable(k)}
         better = {peer_id for peer_id in able if able[peer_id] < missing}
         reach_silent = {peer_id for peer_id in better if missing - able[peer_id] - reporting}
-        self._outranked_checks = {k: self._outranked_checks.get(k, 0) + 1 for k in better}
+        self._outranked_checks = self._outranked_checks + 1 if better else 0
+        self._better_checks = {k: self._better_checks.get(k, 0) + 1 for k in better}
         self._silent_checks = {k: self._silent_checks.get(k, 0) + 1 for k in reach_silent}
-        return {
-            peer_id
-            for peer_id in better
-            if self._outranked_checks[peer_id] >= _REPORTING_CHECKS
-            or self._silent_checks.get(peer_id, 0) >= _OUTRANKED_CHECKS
-        }
+        # The long wait is not counted for each voter: they may take turns at lagging.
+        has_lasted = self._outranked_checks >= _REPORTING_CHECKS
+        checks = self._better_checks if has_lasted else self._silent_checks
+        return {peer_id for peer_id in checks if checks[peer_id] >= _OUTRANKED_CHECKS}
 
     def _forget_attempts(self, unreached: _Unreached, full: Container[int]) -> None:
         """Give a voter another turn after a while, or once another obstacle has ended."""

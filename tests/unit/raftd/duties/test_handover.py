@@ -142,3 +142,13 @@ def test_that_time_begins_anew_in_each_term_as_leader():
     for leads in (True, False, True):
         leader.node.is_leader = leads
         assert leader.asks(19) == []
+
+
+def test_voters_that_lag_in_turn_do_not_prolong_that_time():
+    leader = outranked({4})
+    leader.unreached[4] = {1, 4}  # Only the voters reach more.
+    for lagging in (2, 3, 2):
+        leader.lagging = {lagging}
+        assert leader.asks(6) == []
+    leader.lagging = {3}
+    assert leader.asks(5) == [2]

@@ -168,7 +168,7 @@ def test_a_leader_hands_over_to_a_member_that_reaches_more(
         node, conditions = leader_of_three()
         node.cluster.reachable.side_effect = lambda peer_id: peer_id == 3
         conditions.heard(3, Condition(reaches=reached))
-        for _ in range(2):
+        for _ in range(4):
             conditions.start()
             node.raw.transfer_leader.assert_not_called()
         conditions.start()
