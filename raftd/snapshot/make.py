@@ -217,11 +217,16 @@ class SnapshotMaker:
 
     def _explain(self, error: OSError) -> Failure:
         # `_require_space` gives no number.
-        is_full = error.errno is None or explain(error) is HostFault.DISK_FULL
+        if error.errno is None or explain(error) is HostFault.DISK_FULL:
+            advice = "free space in the data directory"
+        elif isinstance(error, FileExistsError | FileNotFoundError):
+            advice = "check that this is a folder, or a link to one on a mounted disk (namei -l)"
+        else:
+            advice = explain(error).advice
         return Failure(
             f"the snapshot could not be written to {self._files.directory}:"
             f" {error.strerror or error}",
-            "free space in the data directory" if is_full else explain(error).advice,
+            advice,
         )
 
     async def _made(self) -> SnapshotFile:

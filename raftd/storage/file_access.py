@@ -21,7 +21,8 @@ _WRITTEN_IN_DB: Final = ("LOCK", ROCKSDICT_FILE)
 """Every start changes these in place. A WAL file or a manifest is changed only if it is torn."""
 
 _READ: Final = (*EVIDENCE, f"{SIDE_INCOMPLETE}.json", f"{SIDE_REFUSED}.json")
-_READ_IN_DB: Final = ("CURRENT", "IDENTITY", "MANIFEST-*", "[0-9]*.log", "[0-9]*.sst")
+_READ_IN_DB: Final = ("CURRENT", "IDENTITY")
+_NUMBERED_IN_DB: Final = ("MANIFEST-*", "[0-9]*.log", "[0-9]*.sst")
 
 
 def check_access_for_new(data_dir: Path) -> None:
@@ -39,7 +40,9 @@ def check_access(data_dir: Path) -> None:
         _require(data_dir / DB_DIR / name, os.R_OK | os.W_OK)
     for name in _READ:
         _require(data_dir / name, os.R_OK)
-    for pattern in _READ_IN_DB:
+    for name in _READ_IN_DB:  # `glob` would skip a link of this name that cannot be followed.
+        _require(data_dir / DB_DIR / name, os.R_OK)
+    for pattern in _NUMBERED_IN_DB:
         for file in (data_dir / DB_DIR).glob(pattern):
             _require(file, os.R_OK)
 

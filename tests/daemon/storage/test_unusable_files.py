@@ -323,11 +323,23 @@ def test_every_command_names_a_loop_of_links(cluster, tmp_path, pattern):
     require_value(cluster)
 
 
-def test_a_running_node_names_a_loop_in_the_place_of_its_snapshots(cluster):
+def test_the_check_finds_a_loop_in_the_place_of_the_identity_of_rocksdb(cluster):
+    make_loop(cluster[1].data_dir / "db" / "IDENTITY")
+    assert "correct the link" in cluster[1].check_config().stderr
+    assert failed_start(cluster[1])[0] == DISK
+
+
+@pytest.mark.parametrize(
+    ("target", "advice"),
+    [("snapshots", "correct the link"), ("missing", "is a folder"), ("LOCK", "is a folder")],
+)
+def test_a_running_node_names_what_is_in_the_place_of_its_snapshots(cluster, target, advice):
     require_value(cluster)
-    make_loop(path := cluster[1].data_dir / "snapshots")
+    path = cluster[1].data_dir / "snapshots"
+    path.rename(path.with_name("away"))
+    path.symlink_to(target)
     error = raftctl("snapshot", "create", node=cluster[1], expect=QUOTA)
-    assert "correct the link" in error["hint"]
+    assert advice in error["hint"]
     mend_loop(path)
     raftctl("snapshot", "create", node=cluster[1])
 
