@@ -39,15 +39,22 @@ _OUTSIDE = ("joining", "removed")
 def slow_steps(node: Node, ask: Callable[[], object]) -> int:
     """Return how many steps of a request keep the node's event loop for too long.
 
-    The least of three attempts: a virtual machine also counts time that its host gave to others.
+    The least of three attempts, or of twelve while the host of a virtual machine gives its time to
+    others. That is counted as processor time, up to 100 ms for a step that needs less than one.
     """
     found: list[int] = []
+    undisturbed = 0
     with node.client(timeout=DEADLINE) as client:
-        while len(found) < 3 and all(found):
-            before = client.status().counters["slow_requests"]
+        while undisturbed < 3 and len(found) < 12 and all(found):
+            before, stolen = client.status().counters["slow_requests"], _stolen_ticks()
             ask()
             found.append(client.status().counters["slow_requests"] - before)
+            undisturbed += _stolen_ticks() == stolen
     return min(found)
+
+
+def _stolen_ticks() -> int:
+    return int(Path("/proc/stat").read_text().split(maxsplit=9)[8])
 
 
 def wait_for(what: str, holds: Callable[[], Any], deadline: float = DEADLINE) -> Any:
