@@ -8,8 +8,12 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 MAKEFLAGS += --no-builtin-rules --no-print-directory
 
-# The interpreter that makes .venv: 3.11 to 3.14.
-PYTHON ?= python3
+# The interpreter that makes .venv. Not python3, which may be too new for rocksdict.
+PYTHON_VERSION := $(file < .python-version)
+PYTHON ?= python$(PYTHON_VERSION)
+# The compiler of `make proto` has no build for a later one; tests/repo/protos.py says why it is old.
+PROTOC_PYTHON_VERSION := 3.12
+PROTOC_PYTHON ?= python$(PROTOC_PYTHON_VERSION)
 VENV := .venv
 BIN := $(VENV)/bin
 comma := ,
@@ -25,12 +29,12 @@ make test      all checks that a change must pass (10 min)
 make coverage  run the library's tests with coverage; less than 95 % fails
 make lint      format, lint and types only
 make format    format the code
-make proto     regenerate the code of the .proto files (needs Python 3.11 or 3.12)
+make proto     regenerate the code of the .proto files (needs Python 3.12 too)
 make manual    regenerate the manual pages, completions and schemas
-make lock      resolve requirements.lock from pyproject.toml (needs uv)
+make lock      resolve requirements.lock from pyproject.toml; ARGS=--upgrade takes the latest releases (needs uv)
 make html      write the manual as a site with search: dist/html/index.html
 make wheel     build dist/*.whl, with its pinned dependencies in dist/requirements.txt
-make release   build and try the distributions; run the tests without root on Python 3.11 and 3.14 (1 h)
+make release   build and try the distributions; run the tests without root (30 min)
 make clean     remove build output and caches, but not .venv
 make distclean remove .venv too
 endef
@@ -67,35 +71,32 @@ help:
 .PHONY: setup
 setup: $(STAMP) ;@:
 
-# pip comes first, because that of Python 3.11 takes more than twice as long for the others.
-$(STAMP): requirements.lock pyproject.toml
-	@$(PYTHON) -c 'import sys; v = sys.version_info; sys.exit(not (3, 11) <= v[:2] <= (3, 14) and f"Python 3.11 to 3.14 is needed, this is {v[0]}.{v[1]}: set PYTHON=")'
-	@test -x $(BIN)/python || { echo "making $(VENV)"; $(PYTHON) -m venv $(VENV); }
-	@$(BIN)/python -m pip install -qq --disable-pip-version-check --require-hashes -r tests/repo/pip.lock
+# $(call is_python,PROGRAM,VERSION)
+is_python = [[ $$($(1) -V 2>&1) == "Python $(2)."* ]]
+
+$(STAMP): requirements.lock pyproject.toml .python-version
+	@$(call is_python,$(BIN)/python,$(PYTHON_VERSION)) || { \
+	  $(call is_python,$(PYTHON),$(PYTHON_VERSION)) || { \
+	    echo "Python $(PYTHON_VERSION) is needed, and $(PYTHON) is missing or another version: install it, or set PYTHON=" >&2; \
+	    exit 1; }; \
+	  echo "making $(VENV)"; $(PYTHON) -m venv --clear $(VENV); }
 	@$(BIN)/python -m pip install -qq --disable-pip-version-check --require-hashes -r requirements.lock
 	@$(BIN)/python -m pip install -qq --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $@
 
+RESOLVE = $(UV) pip compile --universal --generate-hashes --no-emit-index-url --no-emit-find-links \
+  --no-header --quiet $(ARGS) --python-version
+
 .PHONY: lock
 lock:
-	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
-	  --no-emit-find-links --no-header --all-extras --quiet pyproject.toml -o requirements.lock
-	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
-	  --no-emit-find-links --no-header --no-annotate --quiet -c requirements.lock pyproject.toml \
+	$(RESOLVE) $(PYTHON_VERSION) --all-extras pyproject.toml -o requirements.lock
+	$(RESOLVE) $(PYTHON_VERSION) --no-annotate -c requirements.lock pyproject.toml \
 	  -o raftd/deploy/requirements.txt
-	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
-	  --no-emit-find-links --no-header --quiet tests/patroni/requirements.txt \
-	  -o tests/patroni/requirements.lock
-	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
-	  --no-emit-find-links --no-header --quiet -c requirements.lock tests/hosts/requirements.txt \
+	$(RESOLVE) $(PYTHON_VERSION) tests/patroni/requirements.txt -o tests/patroni/requirements.lock
+	$(RESOLVE) $(PYTHON_VERSION) -c requirements.lock tests/hosts/requirements.txt \
 	  -o tests/hosts/requirements.lock
-	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
-	  --no-emit-find-links --no-header --quiet --no-deps tests/repo/protoc.txt -o tests/repo/protoc.lock
-	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
-	  --no-emit-find-links --no-header --quiet tests/repo/pip.txt -o tests/repo/pip.lock
-	$(UV) pip compile --universal --python-version 3.11 --generate-hashes --no-emit-index-url \
-	  --no-emit-find-links --no-header --quiet man/tools/site/requirements.txt \
-	  -o man/tools/site/requirements.lock
+	$(RESOLVE) $(PYTHON_VERSION) man/tools/site/requirements.txt -o man/tools/site/requirements.lock
+	$(RESOLVE) $(PROTOC_PYTHON_VERSION) --no-deps tests/repo/protoc.txt -o tests/repo/protoc.lock
 
 # ---- use -----------------------------------------------------------------------------------------
 
@@ -213,7 +214,7 @@ HELP += $(NEWLINE)$(shell printf '%-14s' 'make siege') flood every port with hos
 
 .PHONY: patroni
 patroni: setup
-	@test -x $(VENV)/patroni/bin/patroni || $(PYTHON) -m venv $(VENV)/patroni
+	@test -x $(VENV)/patroni/bin/patroni || $(BIN)/python -m venv $(VENV)/patroni
 	@$(VENV)/patroni/bin/pip install -qq --disable-pip-version-check --require-hashes -r tests/patroni/requirements.lock
 	@$(BIN)/python -m tests.patroni $(VENV)/patroni/bin/patroni
 HELP += $(NEWLINE)$(shell printf '%-14s' 'make patroni') run Patroni with two PostgreSQL servers on three raftd, and kill them (2 min)
@@ -235,8 +236,9 @@ HELP += $(NEWLINE)$(shell printf '%-14s' 'make hosts') run clients and nodes und
 .PHONY: proto
 proto: setup
 	@test -x $(VENV)/protoc/bin/python || { \
-	  $(PYTHON) -c 'import sys; sys.exit(sys.version_info >= (3, 13) and "this compiler needs Python 3.11 or 3.12: set PYTHON=")' && \
-	  $(PYTHON) -m venv $(VENV)/protoc; }
+	  $(call is_python,$(PROTOC_PYTHON),$(PROTOC_PYTHON_VERSION)) || { \
+	    echo "this compiler needs Python $(PROTOC_PYTHON_VERSION): install it, or set PROTOC_PYTHON=" >&2; exit 1; }; \
+	  $(PROTOC_PYTHON) -m venv $(VENV)/protoc; }
 	@$(VENV)/protoc/bin/pip install -qq --disable-pip-version-check --require-hashes --no-deps -r tests/repo/protoc.lock
 	$(BIN)/python -m tests.repo.protos $(VENV)/protoc/bin/python
 
@@ -257,12 +259,12 @@ HELP += $(NEWLINE)make add-release COMMIT=...  record the data, examples and sur
 
 .PHONY: release
 release: setup
-	@PYTHON=$(PYTHON) .ci/release
+	@.ci/release
 
 HTML ?= dist/html
 .PHONY: html
 html: setup
-	@test -x $(VENV)/site/bin/python || $(PYTHON) -m venv $(VENV)/site
+	@test -x $(VENV)/site/bin/python || $(BIN)/python -m venv $(VENV)/site
 	@$(VENV)/site/bin/pip install -qq --disable-pip-version-check --require-hashes -r man/tools/site/requirements.lock
 	@$(VENV)/site/bin/sphinx-build -q -W -E -c man/tools/site -d $(VENV)/site/doctrees . $(HTML)
 	@echo $(HTML)/index.html
