@@ -14,8 +14,6 @@ Importing the package is cheap, because each name is loaded on first use.
 
 from __future__ import annotations
 
-import atexit
-import sys
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -92,10 +90,3 @@ if not TYPE_CHECKING:  # A type checker would accept any name.
 def __dir__() -> list[str]:
     """List the public names, loaded or not."""
     return sorted({*globals(), *__all__})
-
-
-@atexit.register  # At import, so that it runs after the program's handlers, which may use a client.
-def _let_threads_begin() -> None:
-    # The module may be absent, or half imported by another thread.
-    if wait := getattr(sys.modules.get("raftwire._transport._waits"), "let_threads_begin", None):
-        wait()

@@ -232,7 +232,6 @@ def _verbatim(annotation: object) -> object:
         return _Verbatim(f"Unpack[{_verbatim(get_args(annotation)[0])}]")
     # The fields of a NamedTuple are forward references.
     text = getattr(annotation, "__forward_arg__", None) or inspect.formatannotation(annotation)
-    text = re.sub(r"^(?:typing\.)?Optional\[(.*)\]$", r"\1 | None", text)  # As since Python 3.14.
     # Drop module names, and the marks for the variance of type variables.
     return _Verbatim(re.sub(r"\b(?:[a-z_]\w*\.)+(?=\w)|[~+-](?=[A-Z])", "", text))
 

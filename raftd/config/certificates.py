@@ -85,7 +85,7 @@ def validity_of(certificate: Certificate) -> Validity:
 
 def verified_chain(connection: ssl.SSLObject) -> list[Certificate]:
     """Return the other side's certificate, followed by the CAs that it was verified with."""
-    # The public method exists from Python 3.13 on, and returns the certificates undecoded.
+    # The public method returns the certificates undecoded.
     chain = connection._sslobj.get_verified_chain()  # type: ignore[attr-defined]
     return [each.get_info() for each in chain or ()]
 

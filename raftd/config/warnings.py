@@ -30,7 +30,7 @@ _PRIVATE: Final = tuple(
         *("127.0.0.0/8", "169.254.0.0/16", "::1", "fe80::/10"),
     )
 )
-"""Not ``is_private``: before Python 3.11.4 it is true of 0.0.0.0/0."""
+"""Not ``is_private``: that lacks 100.64.0.0/10, and includes reserved networks."""
 
 
 def warnings_of(values: Mapping[str, Any], origins: Mapping[str, str]) -> Iterator[str]:

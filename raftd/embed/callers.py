@@ -4,9 +4,6 @@ An outvoted member must still start, apply the log and report, and all of that c
 code. The stack decides, not a flag around that code: a flag would cost a sound member time at every
 entry. A signal handler that interrupts the code is not refused, because its error would be raised
 in the hook, and recorded as the command's result. This member's state may be the only right one.
-
-Only the variables of loggers are read. Before Python 3.13 that refills the function's ``locals()``,
-so a hook could apply an entry differently.
 """
 
 import inspect

@@ -60,7 +60,7 @@ class Leadership:
 
     # --- terms --------------------------------------------------------------------------------
 
-    async def terms(self) -> AsyncGenerator[Term, None]:
+    async def terms(self) -> AsyncGenerator[Term]:
         term = None
         while term := await self._until_closed(term):
             yield term

@@ -20,10 +20,7 @@ Step = Callable[[], Coroutine[Any, Any, None]]
 
 
 class DaemonThread(threading.Thread):
-    """A thread for whose end a signal handler may wait, even if it has interrupted such a wait.
-
-    Before Python 3.13, ``join`` and ``is_alive`` take a mutex, on which the handler would block.
-    """
+    """A thread for whose end a signal handler may wait, even if it has interrupted such a wait."""
 
     def __init__(self, target: Callable[[], None], name: str) -> None:
         super().__init__(target=target, name=name, daemon=True)

@@ -164,7 +164,7 @@ def _open(directory: Path, *, just_built: bool = False) -> RocksStore:
     return kv
 
 
-def _migrate(kv: RocksStore, check: Check) -> Generator[Progress, None, None]:
+def _migrate(kv: RocksStore, check: Check) -> Generator[Progress]:
     """Build the converted copy and commit it; `prepare` moves it into place. Closes ``kv``."""
     directory = kv.data_dir
     with closing(kv):

@@ -1,7 +1,7 @@
 """A replicated number."""
 
 from decimal import Decimal
-from typing import TYPE_CHECKING, Generic
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from raftd.objects.calling.methods import Marker, readonly, replicated
 from raftd.objects.format.features import ROWS_VERSION, applying
@@ -10,14 +10,7 @@ from raftd.objects.representation import represent
 from raftd.objects.state.access import get_attribute
 from raftd.objects.state.base import built_in
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    N = TypeVar("N", bound=float, default=int)
-else:
-    from typing import TypeVar
-
-    N = TypeVar("N")
+N = TypeVar("N", bound=float, default=int)
 
 
 @built_in

@@ -5,7 +5,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import ItemsView, Iterator, Mapping, MutableMapping
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from raftd.objects.calling.methods import (
     Marker,
@@ -24,16 +24,14 @@ from raftd.objects.state.base import ItemTable, built_in
 from raftd.objects.state.lazy import as_list
 from raftd.objects.state.views import Items
 
+V = TypeVar("V", default=Any)
+
 if TYPE_CHECKING:
     from collections.abc import Coroutine
     from typing import Self, overload
 
-    from typing_extensions import TypeVar
-
     from raftd.objects.calling.methods import BoundMethod
     from raftd.objects.calling.result_types import OtherResult
-
-    V = TypeVar("V", default=Any)
 
     class _Items(dict[str, V]):
         def __call__(self) -> ItemsView[str, V]: ...
@@ -83,10 +81,6 @@ if TYPE_CHECKING:
         def __call__(self, key: str, default: D) -> OtherResult[V | D] | Any: ...
         def __call__(self, key: str, default: object = None) -> Any: ...
 
-else:
-    from typing import TypeVar
-
-    V = TypeVar("V")
 
 
 @built_in

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
-from functools import cached_property
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +10,7 @@ from raftd.objects.calling.local import capture, place_of
 from raftd.objects.calling.methods import check_class, check_version
 from raftd.objects.format.calls import join
 from raftd.objects.format.features import applying
-from raftd.objects.format.namespaces import defined_in, on_class
+from raftd.objects.format.namespaces import on_class
 from raftd.objects.state import access, watches
 from raftd.objects.state.absorb import check_names
 from raftd.objects.state.base import (
@@ -160,11 +159,6 @@ def _guard(kind: type) -> None:
     hooks = (vars(base).get("__getattribute__") for base in kind.__mro__[:-1])
     own = (access.around(hook) for hook in hooks if hook not in (None, access.get_attribute))
     type.__setattr__(kind, "__getattribute__", next(own, access.get_attribute))
-    for value in (value for base in kind.__mro__ for value in defined_in(base).values()):
-        is_standard = getattr(type(value), "__get__", None) is cached_property.__get__
-        lock = vars(value).get("lock") if is_standard else None
-        if lock and not isinstance(lock, watches.GetterLock):
-            value.lock = watches.GetterLock(lock)
 
 
 def _local_names(kind: type, names: Iterable[str]) -> frozenset[str]:

@@ -11,7 +11,7 @@ import math
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, Generic, overload
+from typing import Any, Final, Generic, TypeVar, overload
 
 from raftd.objects.calling.delivery import Delivery as Delivery
 from raftd.objects.calling.local import place_of
@@ -33,14 +33,7 @@ from raftd.objects.state.base import ItemTable, Place, Scope, built_in
 from raftd.objects.state.link import IDLE_SECONDS, Pause, Procedure, Read
 from raftwire.errors import AdminError, Outcome
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    T = TypeVar("T", default=Any)
-else:
-    from typing import TypeVar
-
-    T = TypeVar("T")
+T = TypeVar("T", default=Any)
 
 ACK_TIMEOUT: Final = 30.0
 """Seconds after which an item that was not acknowledged is delivered again, by default."""

@@ -93,7 +93,7 @@ class AdminServer(Connections):
             found = path.lstat()
             self._inode = (found.st_dev, found.st_ino)
             # Not by create_unix_server, which accepts a whole backlog before one can be refused,
-            # and from Python 3.13 on looks up the name that was bound, which is gone.
+            # and looks up the name that was bound, which is gone.
             self._accepting = serve(sock, self._accepted)
         except BaseException:
             sock.close()

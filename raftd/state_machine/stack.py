@@ -1,8 +1,7 @@
 """Gives a command the same depth of stack on every member.
 
-Each version of Python has its own idea of depth: 3.11 counts calls of built-in functions as frames,
-3.12 and 3.13 limit them separately, and 3.14 measures bytes. So from cluster version 4 on the
-interpreter's limits are moved out of the way, and the frames of Python functions are counted here.
+Each version of Python has its own idea of depth. So from cluster version 4 on the interpreter's
+limit is moved out of the way, and the frames of Python functions are counted here.
 """
 
 import contextvars
@@ -22,14 +21,8 @@ STACK_FRAMES: Final = 10_000
 COUNTED_FRAMES_VERSION: Final = 4
 """The cluster version from which the frames are counted alike on every version of Python."""
 
-_BUILT_IN_CALLS: Final = 8 * STACK_FRAMES
-"""Nested calls inside the interpreter beside those frames; one of ``sorted`` counts up to four."""
-
 _COUNTER_FRAMES: Final = 5
 """Frames for the counter itself, so that it comes before the interpreter's limit."""
-
-_COMPREHENSIONS: Final = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>"})
-"""Only Python 3.11 gives them a frame."""
 
 _STACK_BYTES: Final = 256 * 1024 * 1024
 """Address space for these frames. One that is called through a built-in function, such as
@@ -57,7 +50,6 @@ class _DeepThread(threading.Thread):
         _add_frames(more)
         try:
             if self._counted:
-                _add_built_in_calls(_BUILT_IN_CALLS)
                 sys.setprofile(self._count)
             self.result = self._variables.run(self._function)
         except BaseException as error:
@@ -68,7 +60,7 @@ class _DeepThread(threading.Thread):
             self.ended.set()
 
     def _count(self, frame: FrameType, event: str, _: object) -> None:
-        if event in ("call", "return") and frame.f_code.co_name not in _COMPREHENSIONS:
+        if event in ("call", "return"):
             self._frames += 1 if event == "call" else -1
             if self._frames > STACK_FRAMES:
                 raise RecursionError("maximum recursion depth exceeded")
@@ -108,23 +100,7 @@ def run_deep(function: Callable[[], T], *, counted: bool = True) -> T:
 
 
 def _add_frames(count: int) -> None:
-    """Let this thread recurse deeper by ``count`` frames, or less deep if it is negative."""
-    if sys.version_info >= (3, 12):
-        sys.setrecursionlimit(sys.getrecursionlimit() + count)
-    else:
-        # Python 3.11 aborts the process if the limit falls far below the depth of another thread,
-        # such as that of another node. Its one count covers both kinds of call.
-        _add_built_in_calls(count)
-
-
-def _add_built_in_calls(count: int) -> None:
-    """Change this thread's limit on nested calls inside the interpreter; 3.14 has none."""
-    from ctypes import pythonapi
-
-    for _ in range(count):
-        pythonapi.Py_LeaveRecursiveCall()
-    for _ in range(-count):
-        pythonapi.Py_EnterRecursiveCall(b"")
+    sys.setrecursionlimit(sys.getrecursionlimit() + count)
 
 
 def _stack_depth() -> int:

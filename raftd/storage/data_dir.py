@@ -266,7 +266,7 @@ def close_to_group(data_dir: Path) -> None:
 def exists(path: Path) -> bool:
     """Return whether a file exists; OSError if that cannot be told.
 
-    From Python 3.14 on, `Path.exists` takes a file that may not be seen for a missing one.
+    `Path.exists` takes a file that may not be seen for a missing one.
     """
     try:
         path.stat()

@@ -295,7 +295,7 @@ def _copy_files(source: Path, target: Path, progress: Callable[[int], None]) -> 
     done, left_out = 0, []
     for file in sorted(source.iterdir()):
         try:
-            # Not `Path.is_file`, which hides errors from Python 3.14 on.
+            # Not `Path.is_file`, which hides errors.
             found = file.stat()
             if not stat.S_ISREG(found.st_mode):
                 continue

@@ -38,7 +38,6 @@ class _Tracer:
 
     def __enter__(self):
         self._before = sys.gettrace()
-        sys._getframe().f_trace_opcodes = True  # Python 3.12 reports no opcodes without this.
         sys.settrace(self._call)
         return self
 

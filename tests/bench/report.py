@@ -76,7 +76,7 @@ def line(cells: Sequence[str], markdown: bool) -> str:
     if markdown:
         return f"| {' | '.join(cell.strip() for cell in cells)} |"
     widths = list(_COLUMNS.values())
-    aligned = [cells[0].ljust(widths[0]), *map(str.rjust, cells[1:], widths[1:])]
+    aligned = [cells[0].ljust(widths[0]), *map(str.rjust, cells[1:], widths[1:], strict=False)]
     return "  ".join(aligned).rstrip()
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.bytecodes import ON_COUNTED_PYTHON, check_count
+from tests.harness.bytecodes import check_count
 from tests.harness.processes import environment
 
 BYTECODES = {"put": 16_000, "get": 8_600}
@@ -15,7 +15,6 @@ BYTECODES = {"put": 16_000, "get": 8_600}
 where they are."""
 
 
-@ON_COUNTED_PYTHON
 @pytest.mark.parametrize("op", BYTECODES)
 def test_a_round_stays_within_its_bytecodes(op):
     printed = subprocess.run(

@@ -7,8 +7,6 @@ import json
 import subprocess
 import sys
 import traceback
-from pathlib import Path
-from shutil import which
 
 import pytest
 
@@ -100,15 +98,8 @@ print(json.dumps(found))
 """
 
 
-def pythons():
-    """Return this interpreter, and the other supported ones that pyenv or the system has."""
-    found = [*Path.home().glob(".pyenv/versions/3.1[1-4].*/bin/python")]
-    found += [which(f"python3.{minor}", path="/usr/local/bin:/usr/bin") for minor in range(11, 15)]
-    return sorted({str(Path(each).resolve()) for each in (sys.executable, *found) if each})
-
-
-def run(program, *arguments, python=sys.executable):
-    command = [python, "-c", program, *arguments]
+def run(program, *arguments):
+    command = [sys.executable, "-c", program, *arguments]
     return subprocess.check_output(command, env=environment(), text=True, timeout=200)
 
 
@@ -121,11 +112,9 @@ def test_endless_recursion_through_a_built_in_function_is_refused():
     assert run(THROUGH_A_BUILT_IN).split() == ["REFUSED", "True", "0"]
 
 
-@pytest.mark.sample(1)
-@pytest.mark.parametrize("python", pythons())
-def test_every_python_ends_a_recursion_at_the_same_depth(python):
+def test_every_kind_of_recursion_ends_at_the_same_depth():
     frames = stack.STACK_FRAMES
-    assert json.loads(run(DEPTHS, stack.__file__, python=python)) == [
+    assert json.loads(run(DEPTHS, stack.__file__)) == [
         *[frames] * 6,
         frames // 2,
         0,
@@ -158,13 +147,13 @@ class Planner(raftd.StateMachine):
 
 @pytest.mark.long
 @pytest.mark.parametrize("version", [3, 4])
-def test_recursion_through_a_built_in_function_has_all_frames_from_version_4_on(start, version):
+def test_recursion_through_a_built_in_function_has_all_frames(start, version):
     plans = start(Plan, 1, max_cluster_version=version)
     planners = start(Planner, 1, max_cluster_version=version)
     calls = plans[1].schedule, lambda n: int(planners.node(1).propose(b"%d" % n))
     for call in calls:
         for length in (9000, -1):
-            if length > 0 and (version == 4 or sys.version_info >= (3, 14)):
+            if length > 0:
                 assert call(length) == length
             else:
                 with pytest.raises(raftd.AdminError, match="RecursionError"):

@@ -451,7 +451,6 @@ def test_mistakes_in_a_class_are_reported_early(tmp_path):
         async def wait(self): ...
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
 def test_an_annotation_may_name_a_class_that_is_defined_later():
     class Early(raftd.Replicated):
         @raftd.replicated

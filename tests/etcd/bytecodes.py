@@ -108,7 +108,6 @@ def _counted():
         by_code[frame.f_code] += event == "opcode"
         return stepped
 
-    sys._getframe().f_trace_opcodes = True  # Python 3.12 reports no opcodes without this.
     sys.settrace(called)
     try:
         yield counts

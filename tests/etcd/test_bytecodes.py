@@ -3,7 +3,7 @@
 import asyncio
 
 from tests.etcd.bytecodes import measure
-from tests.harness.bytecodes import ON_COUNTED_PYTHON, check_count
+from tests.harness.bytecodes import check_count
 
 BYTECODES = {
     "put": 1720,
@@ -17,7 +17,6 @@ BYTECODES = {
 they are."""
 
 
-@ON_COUNTED_PYTHON
 def test_a_short_request_in_json_stays_within_its_bytecodes(short_dir):
     costs = asyncio.run(measure(short_dir, ["json"], BYTECODES))
     for name, expected in BYTECODES.items():

@@ -1,4 +1,4 @@
-"""Record what campaigns execute, and print it by folder. Needs Python 3.12 or later.
+"""Record what campaigns execute, and print it by folder.
 
 python -m tests.executed record simulator make sim SEEDS=500
 python -m tests.executed record torture make torture MINUTES=8
@@ -100,8 +100,6 @@ def main() -> int:
             parser.error("nothing was recorded on this commit: use record first")
         print(table(paths))
         return 0
-    if not hasattr(sys, "monitoring"):
-        parser.error("this needs Python 3.12 or later: make distclean setup PYTHON=python3.14")
     if not options.command:
         parser.error("give the command to record, such as: make sim")
     return record(folder / f"{options.name}.lines", options.command)

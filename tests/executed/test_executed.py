@@ -38,7 +38,6 @@ def test_only_statements_in_functions_count():
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not hasattr(sys, "monitoring"), reason="needs Python 3.12")
 def test_a_killed_process_leaves_its_lines(tmp_path):
     path = tmp_path / "killed.lines"
     assert record(path, [sys.executable, "-c", KILLED]) == -signal.SIGKILL

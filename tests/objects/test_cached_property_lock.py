@@ -1,4 +1,4 @@
-"""The lock that ``cached_property`` has before Python 3.12."""
+"""A ``cached_property`` that another thread computes holds up no call or read."""
 
 import functools
 import threading
@@ -42,32 +42,3 @@ def test_the_node_does_not_wait_for_a_getter_that_waits_for_it(member, way):
     has_read.set()
     thread.join()
     assert waits == [True]
-
-
-def test_a_setter_takes_the_lock(member):
-    getter = functools.cached_property(lambda self: lock.locked())
-    if not hasattr(getter, "lock"):
-        pytest.skip("this version of Python has no such lock")
-    lock = getter.lock = threading.Lock()
-
-    class Shop(raftd.Replicated):
-        _was_locked = getter
-        level = property(None, lambda self, _: self._was_locked)
-
-    shop = member(Shop, 4).root
-    shop.level = 1
-    assert shop._was_locked
-
-
-def test_a_getter_of_the_program_keeps_its_lock():
-    class Locked(functools.cached_property):
-        def __get__(self, instance, owner=None):
-            return self.lock
-
-    getter = Locked(len)
-    lock = getter.lock = threading.Lock()
-
-    class Shop(raftd.Replicated):
-        own = getter
-
-    assert Shop().own is lock

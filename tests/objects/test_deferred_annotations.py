@@ -1,6 +1,5 @@
-"""From Python 3.14 on, an annotation may name a class that only type checkers import."""
+"""An annotation may name a class that only type checkers import."""
 
-import sys
 
 import pytest
 
@@ -8,10 +7,7 @@ import raft
 from tests.objects.changes.cluster import Cluster, Program
 from tests.unit.raftd.state_machine.test_versioned_applying import Node, Notes, plain
 
-pytestmark = [
-    pytest.mark.usefixtures("declared"),
-    pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once"),
-]
+pytestmark = pytest.mark.usefixtures("declared")
 
 PROGRAM = """
 import functools, pydantic, raftd

@@ -145,9 +145,9 @@ asyncio.run(main(*sys.argv[1:]))
             4,
             True,
         ),
-        # Later versions of Python limit the recursion of C code differently, and 0.2.0 may start.
-        (["hotel.run('self.depth(1)')"], 2, sys.version_info < (3, 12)),
-        (["hotel.push(1100)"], 2, sys.version_info < (3, 12)),
+        # These stopped 0.2.0 only on Python 3.11, whose limit counts the recursion of C code too.
+        (["hotel.run('self.depth(1)')"], 2, False),
+        (["hotel.push(1100)"], 2, False),
     ],
     ids=["collection that is gone", "endless recursion", "deep value"],
 )

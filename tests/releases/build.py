@@ -9,11 +9,15 @@ import sys
 import tarfile
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.parse import quote
 
 from tests.harness.archives import extract
 from tests.releases import ROOT
 
-BUILDS = Path(os.environ.get("RELEASE_BUILDS", ROOT / ".venv" / "releases"))
+OTHER_PYTHON = os.environ.get("RELEASE_PYTHON", "")
+"""The releases also ran on older versions of Python, so an upgrade may change that too."""
+
+BUILDS = Path(os.environ.get("RELEASE_BUILDS", ROOT / ".venv" / "releases"), quote(OTHER_PYTHON, ""))
 
 
 def clean_environment():
@@ -64,7 +68,7 @@ def _install(release):
     constraints.write_text("\n".join(re.findall(r"(?m)^(\w.*?==.*?) *\\$", lock)))
     pip = [release.program("python"), "-m", "pip", "-qq", "--disable-pip-version-check"]
     for command in (
-        [sys.executable, "-m", "venv", "--clear", release.home],
+        [OTHER_PYTHON or sys.executable, "-m", "venv", "--clear", release.home],
         [*pip, "install", "--constraint", constraints, release.source],
     ):
         subprocess.run(command, env=clean_environment(), check=True)

@@ -1,7 +1,7 @@
 """Generates the code of all .proto files: ``python -m tests.repo.protos PYTHON``.
 
 protobuf runs the code of an older compiler, but never that of a newer one. So the modules come from
-the compiler of the lowest supported version, which PYTHON has: its package needs an old protobuf,
+a compiler below the lowest supported version, which PYTHON has: its package needs an old protobuf,
 and has no build for Python 3.13. The stubs are never run, and come from the compiler of the tests.
 """
 

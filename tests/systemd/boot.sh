@@ -1,5 +1,6 @@
 # Makes folder $1 the root of a machine, and becomes its systemd. It must be process 1 of new PID,
-# mount, network, UTS, IPC and cgroup namespaces. The machine can read folder $2 as /dist.
+# mount, network, UTS, IPC and cgroup namespaces. The machine can read folder $2 as /dist, and the
+# Python in $3 as /opt/interpreter: the unit hides home folders, where interpreters often are.
 #
 # /usr and /etc are overlays, so the host's files are only read. The host's units and generators
 # are hidden, so none of its services starts a second time, and kernel settings are read-only.
@@ -7,7 +8,7 @@ set -euo pipefail
 ((BASHPID == 1))
 machine=$1 root=$1/root
 
-mkdir -p "$root"/{usr,etc,opt,var/lib,var/log,var/tmp,run,tmp,dev,proc,sys,dist,work,old}
+mkdir -p "$root"/{usr,etc,opt/interpreter,var/lib,var/log,var/tmp,run,tmp,dev,proc,sys,dist,work,old}
 chmod 755 "$root"
 mount --bind "$root" "$root"
 for folder in usr etc; do
@@ -17,6 +18,7 @@ for folder in usr etc; do
 done
 for link in bin sbin lib lib64; do ln -sfn usr/$link "$root/$link"; done
 mount --bind -o ro "$2" "$root/dist"
+mount --bind -o ro "$3" "$root/opt/interpreter"
 
 mount --bind "$machine/units" "$root/usr/lib/systemd/system"
 mkdir -p "$machine/etc-systemd/system"

@@ -11,15 +11,13 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 from typing import Final
 
 from tests.harness.processes import wait_for
 
-PYTHON: Final = "/usr/bin/python3"
-"""The unit hides home folders, where other interpreters often are."""
-
-_PATH: Final = "/usr/local/bin:/usr/sbin:/usr/bin"
+_PATH: Final = "/opt/interpreter/bin:/usr/local/bin:/usr/sbin:/usr/bin"
 _NAMESPACES: Final = ("--mount", "--pid", "--net", "--uts", "--ipc", "--cgroup")
 _HOST_UNITS: Final = ("systemd-journald.service", "systemd-journald.socket")
 _TARGETS: Final = {
@@ -41,11 +39,9 @@ def missing() -> str:
     """Return why this host cannot run such machines; empty if it can."""
     if os.geteuid():
         return "only root can make the namespaces"
-    for program in ("/usr/lib/systemd/systemd", "unshare", "nsenter", "setpriv", "ip", PYTHON):
+    for program in ("/usr/lib/systemd/systemd", "unshare", "nsenter", "setpriv", "ip"):
         if shutil.which(program, path=_PATH) is None:
             return f"{program} is not installed"
-    if subprocess.run([PYTHON, "-c", "import ensurepip"], check=False).returncode:
-        return f"{PYTHON} cannot make a virtual environment: install python3-venv"
     if not Path("/lib").is_symlink():
         return "/lib is not a link to /usr/lib"
     if (group := _own_cgroup()) is None or not os.access(group, os.W_OK):
@@ -80,6 +76,7 @@ class Machine:
         command = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', group / "cgroup.procs"]
         command += ["unshare", *_NAMESPACES, "--propagation=private", "--kill-child"]
         command += ["bash", Path(__file__).with_name("boot.sh"), self.folder, self._network.dist]
+        command += [sys.base_prefix]
         with console.open("ab") as output:
             self._process = process = subprocess.Popen(
                 command,

@@ -21,7 +21,7 @@ import pytest
 from tests.cli.test_operations_guide import section
 from tests.harness.processes import wait_for
 from tests.repo.tree import ROOT
-from tests.systemd.machines import PYTHON, Machine, Network, missing
+from tests.systemd.machines import Machine, Network, missing
 
 IMAGE, ADMINISTRATOR = 8, 9
 SCP = """scp() {
@@ -40,9 +40,8 @@ def network() -> Iterator[Network]:
         build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", dist]
         subprocess.run(build, cwd=ROOT, check=True)
         requirements = shutil.copy(ROOT / "raftd/deploy/requirements.txt", dist)
-        version = subprocess.check_output([PYTHON, "-V"], text=True).split()[1]
         download = [sys.executable, "-m", "pip", "download", "-q", "--only-binary=:all:"]
-        download += ["--python-version", version, "-r", requirements, "-d", dist]
+        download += ["-r", requirements, "-d", dist]
         subprocess.run(download, check=True)
         with closing(Network(Path(name), dist)) as made:
             yield made

@@ -14,7 +14,7 @@ from typing import Protocol, TypeVar
 
 from raftwire._locks._lease import Tenure
 from raftwire._locks._statement import Statement
-from raftwire._transport._waits import Waits, in_node_thread, new_rlock, start_bare, start_thread
+from raftwire._transport._waits import Waits, in_node_thread, new_rlock, start_thread
 from raftwire.admin import Response, Steps
 from raftwire.errors import LeaseLost, LockLost
 
@@ -125,7 +125,7 @@ class Keeper(BaseKeeper):
         if in_node_thread():
             self.abandoned = True
             with suppress(RuntimeError):  # No thread can start; the lease will expire.
-                start_bare(_thread.start_new_thread, self.finish, self.tenure.release())
+                _thread.start_new_thread(self.finish, (self.tenure.release(),))
         elif not self.finish(self.tenure.release()):
             self._lose(self.tenure.GONE)
 

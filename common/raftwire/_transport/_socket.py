@@ -23,7 +23,6 @@ from types import BuiltinFunctionType, BuiltinMethodType
 from typing import Any, Final
 
 from raftwire._transport._interrupts import raise_if_interrupt
-from raftwire._transport._waits import start_bare
 from raftwire.credentials import credentials_of, trusted_owner
 from raftwire.endpoints import InProcess, Url, is_url
 from raftwire.errors import AdminError, Code
@@ -97,7 +96,7 @@ def look_up(host: str, port: int, waiter: Waiter, *, yields: bool = True) -> Non
     query = os.getpid(), thread, getaddrinfo, host, port
     _waiters[waiter] = query
     try:
-        start_bare(start, _run, query, resolve)
+        start(_run, (query, resolve))
     except RuntimeError as error:
         withdraw(waiter)
         # No thread may start at the exit. Only the text tells that from an interrupt.

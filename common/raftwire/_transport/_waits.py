@@ -3,28 +3,17 @@
 from __future__ import annotations
 
 import _thread
-import os
-import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from time import monotonic, sleep
-from types import BuiltinFunctionType
+from time import monotonic
 from typing import Any, Final, cast
 
 from raftwire.errors import AdminError, Code, Outcome
 
 BLOCK_MAX_S: Final = 1.0
 """A signal that comes just before a blocking call, or in another thread, is handled after it."""
-
-_BEGIN_MAX_MS: Final = 1000
-"""The exit waits no longer for threads, because an interrupt can leave a record without one."""
-
-_unbegun: Final[dict[object, int]] = {}
-"""The process of each bare thread that has yet to begin. A forked child lacks its parent's."""
-_is_exiting = False
-"""raftwire's exit handler has run, in this process or before it was forked."""
 
 
 class Waits:
@@ -123,10 +112,10 @@ class _RLock(_thread.RLock):  # type: ignore[misc]
 def new_rlock() -> threading.RLock:
     """Return a reentrant lock that no exception from a signal handler leaves locked in ``with``.
 
-    Python 3.14 runs handlers after an ``__enter__`` in C, before the statement is sure to exit.
+    Python runs handlers after an ``__enter__`` in C, before the statement is sure to exit.
     """
     lock = threading.RLock()
-    is_affected = sys.version_info >= (3, 14) and type(lock) is _thread.RLock  # Not gevent's.
+    is_affected = type(lock) is _thread.RLock  # Not gevent's.
     return cast("threading.RLock", _RLock()) if is_affected else lock
 
 
@@ -162,54 +151,10 @@ def run_uninterrupted(function: Callable[[], object]) -> None:
         finally:
             done.set()
 
-    start_bare(_thread.start_new_thread, run)
+    _thread.start_new_thread(run, ())
     done.wait(inf)
     if errors:
         raise errors.pop()
-
-
-def start_bare(
-    start_new_thread: Callable[..., object], function: Callable[..., object], *arguments: Any
-) -> None:
-    """Call a function in a new thread, or in whatever a patched ``start_new_thread`` makes."""
-    if sys.is_finalizing():  # Python 3.11 would start a thread that never runs.
-        raise RuntimeError("can't create new thread at interpreter shutdown")
-
-    def run() -> None:
-        _unbegun.pop(record, None)
-        function(*arguments)
-
-    record = object()
-    if isinstance(start_new_thread, BuiltinFunctionType):  # A greenlet may never begin.
-        _unbegun[record] = os.getpid()
-    try:
-        start_new_thread(run, ())
-    except RuntimeError:
-        _unbegun.pop(record, None)
-        raise
-    if _is_exiting:  # In a later exit handler, such as that of `logging`.
-        _wait_until_begun([record])
-
-
-def let_threads_begin() -> None:
-    """Wait for the threads of `start_bare`, at the exit; also for those that it starts later.
-
-    In some versions of Python, such as 3.11.2, a thread that begins after the interpreter has ended
-    can crash the process.
-    """
-    global _is_exiting  # noqa: PLW0603
-    _is_exiting = True
-    _wait_until_begun([record for record, pid in _unbegun.copy().items() if pid == os.getpid()])
-
-
-def _wait_until_begun(records: list[object]) -> None:
-    deadline = monotonic() + _BEGIN_MAX_MS / 1000
-    for _ in range(_BEGIN_MAX_MS):  # Counted too: a program's tests may have frozen the clock.
-        if not any(record in _unbegun for record in records):
-            return
-        sleep(0.001)
-        if monotonic() > deadline:
-            return
 
 
 def cancelled(*, unknown: bool = False) -> AdminError:

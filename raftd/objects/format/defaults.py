@@ -119,9 +119,7 @@ def _cover_class_defaults(form: classes.Record) -> None:
 def _assigned_fields(init: Any) -> list[str]:
     """Return the field whose default or factory each cell of a generated ``__init__`` holds."""
     return [
-        name.removeprefix("__dataclass_dflt_")[:-2]  # From Python 3.12 on.
-        if name.startswith("__dataclass_dflt_")
-        else name.removeprefix("_dflt_")
+        name.removeprefix("__dataclass_dflt_").removesuffix("__")
         for name in init.__code__.co_freevars
     ]
 
@@ -156,7 +154,7 @@ def _move_arguments(init: FunctionType, values: dict[str, Any]) -> None:
     """Make these values the defaults of a function's optional parameters."""
     own, code = init.__defaults__ or (), init.__code__
     names = code.co_varnames[code.co_argcount - len(own) : code.co_argcount]
-    init.__defaults__ = tuple(map(values.pop, names, own))
+    init.__defaults__ = tuple(map(values.pop, names, own, strict=False))
     init.__kwdefaults__ = {k: values.pop(k, v) for k, v in (init.__kwdefaults__ or {}).items()}
 
 

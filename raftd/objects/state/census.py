@@ -88,4 +88,6 @@ class Census:
         ):
             return False
         lengths, references = self._count()
-        return lengths == self._lengths and all(map(operator.is_, references, self._references))
+        if lengths != self._lengths:
+            return False
+        return all(map(operator.is_, references, self._references, strict=True))

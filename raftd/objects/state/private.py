@@ -446,7 +446,7 @@ class _Copier:
             value = applying.transaction.state.partials.get(value, value)
         parts = [value.func, *value.args, *value.keywords.values()]
         bound = list(map(bind, parts))
-        if all(map(operator.is_, parts, bound)):
+        if all(map(operator.is_, parts, bound, strict=True)):
             return value
         count = 1 + len(value.args)
         return partial(

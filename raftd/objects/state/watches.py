@@ -8,7 +8,6 @@ import threading
 from collections.abc import Callable, Container
 from typing import Any, Final
 
-from raftd.objects.format.features import applying
 from raftd.objects.state import advice, aliases, caches, claims, private, publish, representers
 from raftd.objects.state.base import (
     Stateful,
@@ -440,32 +439,6 @@ class Watch:
         return (
             self._is_fresh and not (trace and trace.is_shared) and key not in self._state.unhidden
         )
-
-
-class GetterLock:
-    """Replaces the lock that a ``cached_property`` has before Python 3.12.
-
-    Reads and replicated methods pass it by: in another thread the getter may be waiting for them.
-    """
-
-    def __init__(self, lock: Any) -> None:
-        self._lock = lock
-
-    def __enter__(self) -> None:
-        if _may_wait():
-            self._lock.__enter__()
-
-    def __exit__(self, *error: object) -> None:
-        if _may_wait():
-            self._lock.__exit__(*error)
-
-
-def _may_wait() -> bool:
-    """Return whether this thread runs neither a replicated method nor a read."""
-    watch = current.watch
-    while watch is not None and watch._state.reader != threading.get_ident():  # It is a setter's.
-        watch = watch._outer
-    return watch is None and not applying.version
 
 
 def run_watched(state: State, read: Callable[[], Any]) -> Any:

@@ -144,7 +144,7 @@ def measure(tests: Tests) -> Coverage:
         def work() -> int:
             found = Coverage()
             cov = coverage.Coverage(data_file=None, include=[f"{PACKAGE}/*"], config_file=False)
-            # The default from Python 3.14 on reports a line only for the first test that runs it.
+            # The default reports a line only for the first test that runs it.
             cov.set_option("run:core", "ctrace")
             cov.start()
             for name in tests.items:

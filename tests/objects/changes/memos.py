@@ -113,7 +113,7 @@ class Root(raftd.Replicated):
     @raftd.replicated
     def renew(self): self.part = Part()
 """
-_ZONE = "zoneinfo.ZoneInfo.no_cache('UTC')"  # A path is shared only before Python 3.13.
+_ZONE = "zoneinfo.ZoneInfo.no_cache('UTC')"
 _STATEMENTS = {
     "nothing": "pass",
     "use": "self._value",

@@ -44,7 +44,7 @@ def is_ours(kind):
 
 
 def loads_self(step):
-    # From Python 3.13 on, one instruction can load two variables.
+    # One instruction can load two variables.
     return (step.argval[-1] if "_LOAD_FAST" in step.opname else step.argval) == "self"
 
 

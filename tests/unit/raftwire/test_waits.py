@@ -2,8 +2,6 @@
 
 import _thread
 import asyncio
-import itertools
-import os
 import socket
 import subprocess
 import sys
@@ -14,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftwire import AdminError, AsyncClient, Client, Code, Outcome, admin
-from raftwire._transport import _socket, _waits
+from raftwire._transport import _socket
 from tests.harness.fake_node import FakeNode
 from tests.harness.processes import DEADLINE, environment, wait_for
 
@@ -249,77 +247,6 @@ def test_threads_share_answers_if_a_debugger_wraps_their_start(monkeypatch):
     run, arguments = start.call_args.args
     run(*arguments)
     assert answers == [[(2, "address")]]
-
-
-EXIT_AFTER_LOOKUP = """
-import atexit, os, socket, sys
-asked = []
-atexit.register(lambda: print(len(asked)))  # It runs after raftwire's handler.
-late = []
-atexit.register(lambda: [each() for each in late])
-import raftwire
-
-def look_up():
-    from raftwire._transport import _socket
-    socket.getaddrinfo = lambda *_, **__: asked.append(1) or []
-    sys.setswitchinterval(3600)  # The new thread runs only if this one waits.
-    _socket.look_up("peer.test", 1, lambda _: None)
-
-def look_up_in_child():
-    if os.fork():
-        os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
-    look_up()
-
-"""
-# Python 3.12 refuses to fork in an exit handler.
-FORKS_AT_EXIT = sys.version_info[:2] != (3, 12)
-
-
-@pytest.mark.parametrize(
-    "end",
-    [
-        "look_up()",
-        "atexit.register(look_up)",
-        "raftwire.Client; late.append(look_up)",
-        *["raftwire.Client; late.append(look_up_in_child)"] * FORKS_AT_EXIT,
-    ],
-)
-def test_the_thread_of_a_lookup_begins_before_the_interpreter_ends(end):
-    """One that begins later can crash the process."""
-    command = [sys.executable, "-c", EXIT_AFTER_LOOKUP + end]
-    assert subprocess.check_output(command, env=environment(), timeout=DEADLINE) == b"1\n"
-
-
-@pytest.fixture
-def pause(monkeypatch):
-    """Count the pauses at an exit, after an interrupt has left a record without a thread."""
-    sleep = Mock()
-    monkeypatch.setattr(_waits, "sleep", sleep)
-    monkeypatch.setattr(_waits, "_unbegun", {"interrupted": os.getpid()})
-    monkeypatch.setattr(_waits, "_is_exiting", False)
-    return sleep
-
-
-@pytest.mark.parametrize(("seconds_per_pause", "pauses"), [(0.0, 1000), (0.3, 4)])
-def test_the_exit_gives_up_a_thread_that_never_begins(
-    monkeypatch, pause, seconds_per_pause, pauses
-):
-    """The clock may be frozen, and busy threads make each pause longer."""
-    monkeypatch.setattr(_waits, "monotonic", lambda: pause.call_count * seconds_per_pause)
-    _waits.let_threads_begin()
-    assert pause.call_count == pauses
-
-
-def test_the_exit_pauses_although_the_clock_jumps_at_each_reading(monkeypatch, pause):
-    monkeypatch.setattr(_waits, "monotonic", itertools.count(step=15).__next__)
-    _waits.let_threads_begin()
-    assert pause.called
-
-
-def test_a_later_exit_handler_waits_only_for_its_own_thread(monkeypatch, pause):
-    monkeypatch.setattr(_waits, "_is_exiting", True)
-    _waits.start_bare(lambda run, _: run(), lambda: None)
-    assert not pause.called
 
 
 THREAD_IN_FINALIZER = """
