@@ -156,7 +156,7 @@ def _run(args: list[str], settings: Settings) -> int:
     except getattr(click.exceptions, "NoArgsIsHelpError", ()) as error:  # From click 8.2 on.
         error.show(sys.stderr)
         return ExitCode.USAGE
-    except (KeyboardInterrupt, EOFError, click.Abort):
+    except KeyboardInterrupt, EOFError, click.Abort:
         return ExitCode.INTERRUPTED
     except Exception as error:
         failure = _failure(error)

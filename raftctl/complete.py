@@ -48,7 +48,7 @@ def _members(ctx: click.Context) -> dict[int, str]:
     signal.setitimer(signal.ITIMER_REAL, TIMEOUT)
     try:
         reply = session.call(admin.member_list(), timeout=TIMEOUT)
-    except (CtlError, click.UsageError, KeyboardInterrupt):
+    except CtlError, click.UsageError, KeyboardInterrupt:
         return {}
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)

@@ -234,5 +234,5 @@ def why_stopped(path: str) -> dict[str, Any] | None:
             "reason": str(found["reason"]),
             "advice": str(found["advice"]),
         }
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None

@@ -180,7 +180,7 @@ def _is_running(data_dir: Path) -> bool:
         os.kill(int((data_dir / LOCK_FILE).read_text()), 0)
     except PermissionError:
         return True
-    except (OSError, ValueError, OverflowError):
+    except OSError, ValueError, OverflowError:
         return False
     return True
 
@@ -333,7 +333,7 @@ def _ask_for_addresses(config: DaemonConfig) -> list[str] | None:
     try:
         with Client(config.admin_socket, retries=False) as client:
             settings = {item.key: item.value for item in client.config().items}
-    except (WireError, OSError):
+    except WireError, OSError:
         return None
     addresses = (settings.get(key) for key in ("listen.peer", "http.listen", "client.listen"))
     return [address for address in addresses if address]

@@ -312,7 +312,7 @@ def _problems_of(checked: subprocess.CompletedProcess[str]) -> list[tuple[str, s
 def _inspect_data(folder: Path, facts: DownNode) -> None:
     try:
         names = os.listdir(folder)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         names = []
     except OSError as error:
         facts.data_code = "DENIED" if isinstance(error, PermissionError) else "FILE"

@@ -86,7 +86,7 @@ class TxnParser:
                 target: os.fsencode(wanted) if target == "value" else int(wanted)
             }
             return KvCompare(key=os.fsencode(key), relation=_RELATIONS[relation], **fields)
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise click.UsageError(
                 f"{text!r} is not a condition; write version, create, mod, lease or value, a key, "
                 "=, !=, < or >, and what to compare with, as in 'version KEY = 0'"
@@ -143,6 +143,6 @@ def _end_of_json(text: str) -> int:
         return 0
     try:
         end = json.JSONDecoder().raw_decode(text)[1]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return 0
     return end if not text[end : end + 1].strip() else 0

@@ -338,7 +338,7 @@ def _is_signed(certificate: x509.Certificate, signer: x509.Certificate) -> bool:
     """Check the signature, because an earlier CA has the same name."""
     try:
         certificate.verify_directly_issued_by(signer)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

@@ -54,7 +54,7 @@ class _AlertingHandshake(ssl.SSLObject):
             raise ConnectionResetError("the TLS handshake has failed")
         try:
             super().do_handshake()
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             raise
         except ssl.SSLError as error:
             self._failed = True

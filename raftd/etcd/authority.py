@@ -99,7 +99,7 @@ def _masked(frame: bytes) -> bytes:
     try:
         start, end = _find_authority(frame)
         text = _decoded(frame[start:end])
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         return frame
     if not (_REJECTED.search(text) and _PRINTABLE.fullmatch(text)):
         return frame

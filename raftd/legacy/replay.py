@@ -176,7 +176,7 @@ class _BatchReplay:
         """Call the state machine. An exception stops the node, as it did in 0.1a."""
         try:
             return method() or b""
-        except (CommandRefused, StoreError):
+        except CommandRefused, StoreError:
             raise
         except Exception as error:
             raise MachineError(

@@ -87,7 +87,7 @@ class Spread:
                     known.add(voter)
                     self._node.wake()
                     return
-            except (OSError, RemoteError):
+            except OSError, RemoteError:
                 if not redials:
                     return
             await asyncio.sleep(pause)

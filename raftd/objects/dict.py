@@ -82,7 +82,6 @@ if TYPE_CHECKING:
         def __call__(self, key: str, default: object = None) -> Any: ...
 
 
-
 @built_in
 class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
     """A dict with string keys that all members share; ``ReplicatedDict[int]`` holds numbers.

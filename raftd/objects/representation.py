@@ -17,7 +17,7 @@ def represent(read: BoundMethod[[], Any], text: Callable[[Any], str]) -> str:
     name = type(read.__self__).__name__
     try:
         return f"{name}({text(read.options(timeout=_TIMEOUT_SECONDS)())})"
-    except (AdminError, AttributeError, RuntimeError):
+    except AdminError, AttributeError, RuntimeError:
         return f"<{name}, not available>"
 
 

@@ -88,7 +88,7 @@ def _open_unlocked(path: Path) -> Iterator[LogStore]:
         with ExitStack() as stack:
             try:
                 store = stack.enter_context(_open(path, running=is_open(path)))
-            except (StoreError, IdentityError):
+            except StoreError, IdentityError:
                 if _files(path) == before:
                     raise
                 continue

@@ -231,7 +231,7 @@ class _Salvage:
         found = bounds_of(hard_state, applied.index, opens, position)
         try:
             checked_bounds(self._damaged.read_bounds(), found)
-        except (IdentityError, CorruptionError):
+        except IdentityError, CorruptionError:
             return True
         return exists(self._source / f"{SIDE_INCOMPLETE}.json")
 

@@ -94,7 +94,7 @@ def _snapshots(arguments: Arguments) -> Iterator[SnapshotFile]:
     for path in snapshot_files(arguments):
         try:
             yield load(path)
-        except (SnapshotError, ValueError, FileNotFoundError):
+        except SnapshotError, ValueError, FileNotFoundError:
             continue  # `check` reports damage, and a running node deletes old snapshots.
 
 

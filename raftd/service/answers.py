@@ -112,7 +112,7 @@ class Answers:
                 reply.result = self._applier.named(query.machine).query(query.data)
             except CommandRefused as error:  # Its `__str__` is the machine's code, and may fail.
                 return self.error(request_id, refused_query(error))
-        except (StoreError, InvariantViolation):
+        except StoreError, InvariantViolation:
             raise  # The data is damaged: the node must stop.
         except Exception as error:
             # A bug in the state machine fails only this query.

@@ -296,10 +296,10 @@ class SnapshotStore:
             elif path.suffix == SUFFIX:
                 try:
                     file = load(path)
-                except (SnapshotDamaged, ValueError):
+                except SnapshotDamaged, ValueError:
                     self.damaged.append(path)
                     continue
-                except (SnapshotRefused, OSError):
+                except SnapshotRefused, OSError:
                     continue  # From a later release, or unreadable now; it can be replaced.
                 if cluster_id in (b"", file.header.cluster_id):
                     self._files[file.id] = file
@@ -347,9 +347,9 @@ class SnapshotStore:
         """Return whether a later start may take a file for one of this cluster's snapshots."""
         try:
             return path.suffix == SUFFIX and self._cluster_id in (b"", load(path).header.cluster_id)
-        except (SnapshotDamaged, ValueError):
+        except SnapshotDamaged, ValueError:
             return False
-        except (SnapshotRefused, OSError):
+        except SnapshotRefused, OSError:
             return True
 
     def discard(self, file: SnapshotFile) -> None:
@@ -536,7 +536,7 @@ def set_aside(data_dir: Path, cluster_id: bytes, after: int = 0) -> list[Path]:
         for path in files_in(data_dir):
             try:
                 header = load(path).header
-            except (SnapshotError, ValueError):
+            except SnapshotError, ValueError:
                 continue  # The node does not use it; it may be a backup under another name.
             except OSError:
                 pass  # A later start may be able to read it.
@@ -556,7 +556,7 @@ def set_aside_all(data_dir: Path, cluster_id: bytes) -> list[Path]:
         try:
             with open(path, "rb") as stream:
                 return StreamReader(stream).header.cluster_id == cluster_id
-        except (SnapshotError, OSError):
+        except SnapshotError, OSError:
             return True
 
     with io_errors(data_dir):

@@ -319,7 +319,7 @@ class Receiver:
         except SnapshotDamaged:
             self._files.discard(file)  # Or every later offer would find this copy and fail again.
             raise
-        except (OSError, SnapshotRefused):  # A damaged header can look like a foreign one.
+        except OSError, SnapshotRefused:  # A damaged header can look like a foreign one.
             await self._files.remove_if_damaged(file, self._threads.run)
             raise
         hit("snapshot.staged")

@@ -93,7 +93,7 @@ def recorded_bounds(data_dir: Path) -> Bounds:
     try:
         data = read_file(data_dir / f"{SIDE_BOUNDS}.json")
         return Bounds(**decode_json(data, "bounds.json"))
-    except (FileNotFoundError, CorruptionError, TypeError):
+    except FileNotFoundError, CorruptionError, TypeError:
         return Bounds()
 
 

@@ -73,5 +73,5 @@ def last_opening(data_dir: Path, opens: int) -> Opening | None:
         values = decode_json(read_file(data_dir / f"{SIDE_OPENED}.json"), SIDE_OPENED)
         is_current = values["opens"] == opens and values["database"] in database_ids(data_dir)
         return Opening(*(values[name] for name in Opening._fields)) if is_current else None
-    except (FileNotFoundError, KeyError, CorruptionError):
+    except FileNotFoundError, KeyError, CorruptionError:
         return None

@@ -60,7 +60,7 @@ def stored_id(db_path: Path) -> bytes | None:
     try:
         data = read_file(file_of(db_path, current_number(db_path)))
         end = fragments.read_record(data, 0, verify=True)[1]
-    except (FileNotFoundError, Unreadable):
+    except FileNotFoundError, Unreadable:
         return None
     found = _ID.match(data, FRAGMENT.size, end)
     return found[1] if found else None

@@ -91,7 +91,7 @@ def open_database(
             raise
         try:
             return open_at(_link_files(db_path, {}, cleanup))
-        except (OSError, StoreReadError):
+        except OSError, StoreReadError:
             raise error from error.__cause__
 
 

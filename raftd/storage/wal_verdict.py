@@ -72,7 +72,7 @@ class Verdict:
         """Whether a start would accept it."""
         try:
             self.require_sound()
-        except (CorruptionError, IdentityError):
+        except CorruptionError, IdentityError:
             return False
         return True
 

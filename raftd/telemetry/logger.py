@@ -213,5 +213,5 @@ def in_journal(stream: TextIO | Output) -> bool:
     """Return whether what is written to a stream goes to systemd's journal."""
     try:
         return is_journal(stream.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False

@@ -133,7 +133,7 @@ def _relay_to_stderr() -> int:
         actions = [(os.POSIX_SPAWN_DUP2, source, 0), (os.POSIX_SPAWN_DUP2, 2, 1)]
         # Not `setsid`, which portable builds of Python lack, such as those of conda.
         os.posix_spawn("/bin/cat", ["cat"], {}, file_actions=actions, setpgroup=0)
-    except (OSError, NotImplementedError):
+    except OSError, NotImplementedError:
         os.close(sink)
         return 2
     finally:

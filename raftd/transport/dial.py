@@ -355,7 +355,7 @@ async def _connect(
     for ip in await resolve(host, timeouts.connect):
         try:
             return await _connect_ip(ip, port, make, context, to, timeouts)
-        except (DiagnosedError, HandshakeClosedError):
+        except DiagnosedError, HandshakeClosedError:
             raise
         except OSError as error:
             errors[error_in_words(error)] = error

@@ -18,7 +18,7 @@ def acknowledged_if_sending(sock: socket.socket) -> int:
         return 0
     try:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
     if len(info) < _INFO.size:
         return 0

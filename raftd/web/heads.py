@@ -43,7 +43,7 @@ def ordinary_head(data: bytes) -> Head | None:
     found = _HeadParser()
     try:
         found.parser.feed_data(data)
-    except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+    except httptools.HttpParserError, httptools.HttpParserUpgrade:
         return None
     headers, length = found.headers, found.headers.get("content-length", "")
     if (

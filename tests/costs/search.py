@@ -140,7 +140,7 @@ class Search:
             nonlocal left
             try:
                 left -= next(steps)
-            except (StopIteration, CommandRefused, HistoryCompacted):
+            except StopIteration, CommandRefused, HistoryCompacted:
                 left = 0
 
         while left:

@@ -60,7 +60,7 @@ def edit(mapping, sequence, seed):
     ]
     try:
         draw.choice(actions)()
-    except (LookupError, AttributeError):
+    except LookupError, AttributeError:
         return
 
 

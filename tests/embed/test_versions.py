@@ -618,7 +618,7 @@ def test_no_order_of_upgrades_crashes_and_rollbacks_loses_a_call(start, seed):
         except raftd.AdminError as error:
             if error.outcome == "unknown":
                 unknown.append((error.details["idempotency_key"], arguments))
-        except (TypeError, ApplyError):
+        except TypeError, ApplyError:
             pass  # This member's code lacks the argument, or the member has stopped.
 
     async def change_a_member_during_calls(step):

@@ -114,7 +114,7 @@ def test_every_acknowledged_write_is_kept_and_one_job_runs(tmp_path_factory, nam
                     acknowledged[id].append(key)
             except urllib.error.HTTPError as error:
                 errors.append(error.code)
-            except (OSError, HTTPException, ValueError):
+            except OSError, HTTPException, ValueError:
                 continue  # The server or this worker is down.
 
     def goes_on(after):

@@ -69,7 +69,7 @@ class JsonCodec(Target):
     def _compare(self, body, message):
         try:
             theirs = json_format.Parse(body, type(message)())
-        except (json_format.ParseError, ValueError):
+        except json_format.ParseError, ValueError:
             return  # It refuses some harmless forms, such as a field that is given twice.
         if theirs != message:
             raise Finding(f"protobuf reads it differently: {theirs!r}")

@@ -105,7 +105,7 @@ class WebServer(Server):
                 return json.load(answer)
         except TimeoutError:
             raise AssertionError(f"the request for {path} hangs") from None
-        except (OSError, HTTPException, ValueError):
+        except OSError, HTTPException, ValueError:
             return None
 
 

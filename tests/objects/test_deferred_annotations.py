@@ -1,6 +1,5 @@
 """An annotation may name a class that only type checkers import."""
 
-
 import pytest
 
 import raft

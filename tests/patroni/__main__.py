@@ -110,7 +110,7 @@ class Postgres:
                 f"http://127.0.0.1:{self._rest}/{path}", timeout=3
             ) as found:
                 answer: dict[str, Any] = json.load(found)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return {}
         return answer
 

@@ -17,7 +17,9 @@ from tests.releases import ROOT
 OTHER_PYTHON = os.environ.get("RELEASE_PYTHON", "")
 """The releases also ran on older versions of Python, so an upgrade may change that too."""
 
-BUILDS = Path(os.environ.get("RELEASE_BUILDS", ROOT / ".venv" / "releases"), quote(OTHER_PYTHON, ""))
+BUILDS = Path(
+    os.environ.get("RELEASE_BUILDS", ROOT / ".venv" / "releases"), quote(OTHER_PYTHON, "")
+)
 
 
 def clean_environment():

@@ -78,7 +78,7 @@ def python_problems(surface):
         path, _, last = name.rpartition(".")
         try:
             owner = pkgutil.resolve_name(path)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             if path not in surface:
                 yield name, "its module is gone"
             continue

@@ -30,7 +30,7 @@ def check(line: str, *, complete: bool = True) -> None:
     while True:
         try:
             values, rest, _ = command.make_parser(context).parse_args(rest)
-        except (click.BadOptionUsage, click.BadArgumentUsage):
+        except click.BadOptionUsage, click.BadArgumentUsage:
             if complete:
                 raise
             return

@@ -56,7 +56,7 @@ def project_files() -> tuple[Path, ...]:
     try:
         listed = subprocess.run(git, capture_output=True, check=True, timeout=30).stdout
         names = [name for name in listed.decode().split("\0") if name]
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         names = [
             str(path.relative_to(ROOT))
             for path in ROOT.rglob("*")

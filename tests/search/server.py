@@ -362,7 +362,7 @@ class Server:
                 raw.propose_rollback()
             elif kind == "propose":
                 raw.propose(b"", b"x")
-        except (ConfChangeError, ConfigInvalid, Exists, ProposalDropped):
+        except ConfChangeError, ConfigInvalid, Exists, ProposalDropped:
             return False
         if kind == "power loss":
             self._restart(self.synced)

@@ -225,7 +225,7 @@ class Proxies:
                     link.touched += 1
                     raise ConnectionAbortedError
                 there, back = await asyncio.open_connection("127.0.0.1", target)
-        except (OSError, asyncio.IncompleteReadError, RemoteError, TimeoutError):
+        except OSError, asyncio.IncompleteReadError, RemoteError, TimeoutError:
             writer.transport.abort()
             return
         connection = _Connection((writer, back))
@@ -235,7 +235,7 @@ class Proxies:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._pump(link, connection, reader, back))
                 group.create_task(self._pump(link, connection, there, writer))
-        except* (OSError, asyncio.IncompleteReadError):
+        except* OSError, asyncio.IncompleteReadError:
             pass
         finally:
             link.connections.discard(connection)

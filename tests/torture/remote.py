@@ -74,7 +74,7 @@ class JsonClient(Client):
         connection = HTTPConnection("localhost")
         try:
             connection.sock = self._reach(endpoint)
-        except (OSError, LookupError):
+        except OSError, LookupError:
             raise connection_lost(call, endpoint, sent=False) from None
         connection.sock.settimeout(timeout)
         connection.request("POST", f"/v3/{path}", json.dumps(body), {"Connection": "close"})
@@ -95,7 +95,7 @@ class JsonClient(Client):
                 yield from _results(call, (found.get("result", found) for found in lines))
         except TimeoutError:
             raise timed_out(call, timeout or 0) from None
-        except (OSError, HTTPException, ValueError):
+        except OSError, HTTPException, ValueError:
             pass
         raise connection_lost(call, endpoint)
 
@@ -160,7 +160,7 @@ class Visitors(Threads):
             try:
                 with self._connect(sockets, timeout=3.0) as client:
                     self._visit(client, rng)
-            except (WireError, LockLost, TimeoutError):
+            except WireError, LockLost, TimeoutError:
                 pass  # Continue with another member.
             except BaseException as error:
                 self.failures.append(error)

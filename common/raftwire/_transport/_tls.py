@@ -221,7 +221,7 @@ class Session:
                 self.established = True
             while record := self._tls.read(_RECORD_BYTES):
                 records.append(record)
-        except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
+        except ssl.SSLWantReadError, ssl.SSLZeroReturnError:
             pass
         except ssl.SSLError as error:
             self.failure = self._certificates.explain(self._endpoint, self._host, error)

@@ -200,7 +200,7 @@ class Abilities:
         """
         try:
             _, command, calls = self._parse(data)
-        except (RecursionError, Unreadable):
+        except RecursionError, Unreadable:
             return ""
         for _, name, part in sorted(self._new_parts(command.needs)):
             if self._state.schemas[name].family in schemas.RECORDS:
@@ -286,7 +286,7 @@ class Abilities:
             fields, recorded = json.loads(prerequisite.decode())[2]["fields"], self._state.schemas
             is_recorded = all(field in recorded[name].parts for name, field in fields)
             return is_recorded and batch_needing(fields) == prerequisite
-        except (ValueError, TypeError, LookupError, RecursionError):
+        except ValueError, TypeError, LookupError, RecursionError:
             return False
 
     def blocks_caller(self, data: bytes, features: frozenset[str]) -> bool:
@@ -296,7 +296,7 @@ class Abilities:
         """
         try:
             command = self._parse(data).command
-        except (RecursionError, Unreadable):
+        except RecursionError, Unreadable:
             return False
         numbers = (need for need in command.needs if need[0] == "bit of")
         if any(_lacking(need, _announced(features)) for need in numbers):
@@ -354,7 +354,7 @@ class Abilities:
     def cluster_version_needed(self, data: bytes) -> int:
         try:
             _, command, calls = self._parse(data)
-        except (RecursionError, Unreadable):
+        except RecursionError, Unreadable:
             return 1  # `lacks` refuses it.
         if command.name == INITIALIZE:
             return ROWS_VERSION
@@ -377,7 +377,7 @@ class Abilities:
     def frees_space(self, data: bytes) -> bool:
         try:
             specs = map(self._spec, self._parse(data).calls)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return False
         return all(spec is not None and spec.frees_space for spec in specs)
 

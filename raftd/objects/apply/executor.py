@@ -230,7 +230,7 @@ class Executor:
             else:  # No more frames than in 0.3.0, so the stack ends at the same depth.
                 transaction = ObjectTransaction(self._state, revision)
                 value = run_once(transaction, call)
-        except (RecursionError, ImportError, CannotApply):
+        except RecursionError, ImportError, CannotApply:
             raise
         except BaseException as error:
             is_ordinary = isinstance(error, Exception) and not isinstance(error, MemoryError)
@@ -290,7 +290,7 @@ class Executor:
                     transaction.draft(SHAPES).delete(path)
             if applying.features.records_shapes:
                 record_shapes(transaction, command.kwargs.get("shapes", ()))
-        except (ValueError, TypeError, AttributeError, LookupError):
+        except ValueError, TypeError, AttributeError, LookupError:
             raise CommandRefused("the initial values are malformed", reason="malformed") from None
         self._has_changed = True
         self._convert(context)
@@ -308,7 +308,7 @@ class Executor:
         transaction = ObjectTransaction(state, max(context.index, self._revision + 1))
         try:
             record(transaction, command)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise CommandRefused("the schemas are malformed", reason="malformed") from None
         self._has_changed = True
         self._convert(context)

@@ -220,7 +220,7 @@ def _unusable(default: str, what: str) -> str:
                 kinds = (type(decoded(one)) for one in hooked)
                 if text_of(value) is None and all(kind in classes.BY_TYPE for kind in kinds):
                     raise TypeError("the result of encode= cannot be stored")
-        except (RecursionError, MemoryError):
+        except RecursionError, MemoryError:
             raise
         except Exception as error:
             return (

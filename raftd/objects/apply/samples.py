@@ -53,7 +53,7 @@ def store_samples_of_arguments(
     for found in last.values():
         try:
             row = encode(decode(dump(found, utf8=False)), "", quiet=True)
-        except (RecursionError, MemoryError):
+        except RecursionError, MemoryError:
             raise
         except Exception:  # noqa: S112 (It is no sample; the call decides what that means.)
             continue

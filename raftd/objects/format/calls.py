@@ -220,7 +220,7 @@ def parse_command(data: bytes, *, is_read: bool = False, needs: set[Need] | None
         )
     except Unreadable:
         raise
-    except (ValueError, TypeError, LookupError, AttributeError):
+    except ValueError, TypeError, LookupError, AttributeError:
         well_formed = False
     else:
         if well_formed:

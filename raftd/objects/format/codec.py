@@ -641,7 +641,7 @@ class _Decoder:
                 if schema is None and CARRIED in found and applying.compares_hooks:
                     carried.carry(instance, carried.Carried(self._value(found[CARRIED]), {}))
                 return instance
-        except (RecursionError, MemoryError):
+        except RecursionError, MemoryError:
             raise
         except instances.EncodeFailed as error:
             if self._needs is not None:  # A placeholder would be stored without its `EXACT`.

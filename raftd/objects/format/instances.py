@@ -453,7 +453,7 @@ def _encode_failure(form: classes.Hooks, data: str, version: int, parse: Parse) 
                 instance = form.read(parse(data), version)
             if classes.BY_TYPE.get(type(instance)) is form:  # Another class has its own form.
                 form.write(instance, version)
-        except (RecursionError, MemoryError):
+        except RecursionError, MemoryError:
             raise
         except Exception as error:
             # The value may have passed with another precision.

@@ -74,7 +74,7 @@ def key_of_row(key: str, row: bytes) -> str:
         return key
     try:
         return key_of(instances.as_unstored(_item_in, row))
-    except (TypeError, LookupError):
+    except TypeError, LookupError:
         return key
 
 

@@ -67,7 +67,7 @@ def takes_fields(factory: Any) -> bool:
     """Return whether pydantic would pass the other fields to a default factory."""
     try:
         (only,) = signature_of(factory, unwrap=True).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return only.kind <= only.POSITIONAL_OR_KEYWORD and only.default is only.empty
 

@@ -32,7 +32,7 @@ def find_zone(key: str) -> ZoneInfo | None:
     """Return a time zone of this host; None if it has none of this name."""
     try:
         return ZoneInfo(key) if _ZONE_KEY.fullmatch(key) else None
-    except (LookupError, ValueError, OSError):
+    except LookupError, ValueError, OSError:
         return None
 
 

@@ -17,7 +17,7 @@ def shallow_copy(container: Any) -> Any:
     while True:
         try:
             return copy.copy(container)
-        except (RuntimeError, KeyError):  # An OrderedDict lets other threads run meanwhile.
+        except RuntimeError, KeyError:  # An OrderedDict lets other threads run meanwhile.
             # One attempt can span the read's last addition and its first removal, but not two.
             if sizes[-2:] == [size := len(container)] * 2:
                 raise

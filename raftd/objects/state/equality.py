@@ -65,5 +65,6 @@ def fingerprint(value: Any) -> Any:
 def _have_equal_items(one: Collection[Any], other: Collection[Any]) -> bool:
     # A copy shares the items that cannot change, so the first comparison often decides.
     return len(one) == len(other) and (
-        all(map(operator.is_, one, other, strict=False)) or all(map(_are_equal, one, other, strict=False))
+        all(map(operator.is_, one, other, strict=False))
+        or all(map(_are_equal, one, other, strict=False))
     )

@@ -356,7 +356,7 @@ def part_at(value: Any, path: Path) -> Any:
             if isinstance(value, set):
                 return key if key in value else _ABSENT
             value = dict.get(value, key, _ABSENT) if isinstance(value, dict) else value[key]
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return _ABSENT
     return value
 

@@ -446,7 +446,7 @@ def run_watched(state: State, read: Callable[[], Any]) -> Any:
     with Watch(state):
         try:
             return read()
-        except (RuntimeError, KeyError):
+        except RuntimeError, KeyError:
             # Another thread can interrupt ``list(x.items())`` or ``dict(x)`` only with a stand-in.
             visits = current.watch._visits.values() if current.watch else ()
             if not [visit for visit in visits if visit.withdraw_outdated()]:

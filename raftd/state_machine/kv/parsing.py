@@ -158,7 +158,7 @@ def _known_fields(descriptor: Any, data: bytes) -> bytes | None:
     """Return a message without unknown fields and padded tags; None if it is malformed."""
     try:
         known = _rewritten(data, 0, len(data), _tags_of(descriptor), 0)
-    except (DecodeError, IndexError):
+    except DecodeError, IndexError:
         return None
     return data if known is None else known
 

@@ -142,7 +142,7 @@ class Cluster:
             node = self[m.to].node
             try:
                 node.step(m)
-            except (raft.StepPeerNotFound, raft.ProposalDropped):
+            except raft.StepPeerNotFound, raft.ProposalDropped:
                 return
             if node.raft.state is StateRole.Leader:
                 assert self.leaders.setdefault(node.raft.term, m.to) == m.to, "two leaders"

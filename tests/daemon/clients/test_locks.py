@@ -175,7 +175,7 @@ def test_never_two_holders_while_members_are_killed(way) -> None:
                         assert inside == 1, "two holders"
                         time.sleep(0.002)
                         inside -= 1
-                except (AdminError, LockLost):
+                except AdminError, LockLost:
                     continue
                 except BaseException as error:
                     failures.append(error)

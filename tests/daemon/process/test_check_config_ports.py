@@ -30,7 +30,7 @@ def listening(ip, port):
     family = socket.AF_INET6 if ":" in ip else socket.AF_INET
     try:
         return socket.create_server((ip, port), family=family, dualstack_ipv6="::ffff:" in ip)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         if family == socket.AF_INET:
             raise
         pytest.skip("this host has no IPv6")

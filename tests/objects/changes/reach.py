@@ -191,7 +191,7 @@ def _in_a_call(route, change):
         before = node.root.peek()
         try:
             cluster.call(node, "run")
-        except (TypeError, RuntimeError, AttributeError):
+        except TypeError, RuntimeError, AttributeError:
             if node.root.peek() != before:
                 raise Wrong("a refused call has changed the object") from None
             with suppress(TypeError, RuntimeError, AttributeError):

@@ -70,7 +70,7 @@ def signature(thing):
         return None
     try:
         parameters = list(inspect.signature(thing).parameters.values())
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     plain = []
     for one in parameters[1:] if parameters and parameters[0].name == "self" else parameters:

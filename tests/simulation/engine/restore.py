@@ -72,7 +72,7 @@ def _watch(applier: Applier, position: int) -> list[dict[bytes, bytes]] | None:
     while more:
         try:
             page = applier.machine.changes(applier.reader, kv.watch(prefix=True), position)
-        except (HistoryAhead, HistoryCompacted):
+        except HistoryAhead, HistoryCompacted:
             return None
         for event in kv.read_events(page.data).events:
             seen.setdefault(event.kv.mod_revision, {})[event.kv.key] = event.kv.value

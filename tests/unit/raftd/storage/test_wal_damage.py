@@ -81,7 +81,7 @@ def outcome(opening, data_dir, **how):
     try:
         with closing(opening(data_dir, **how)) as store:
             return writes_in(store)
-    except (CorruptionError, IdentityError):
+    except CorruptionError, IdentityError:
         return REFUSED
 
 
