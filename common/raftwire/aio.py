@@ -174,7 +174,8 @@ class AsyncClient(BaseClient, AdminMethods, AsyncCaller):
         """Send a request that a function of ``raftwire.admin`` made, and return its result."""
         pool = self._pool()
         if isinstance(call, Call):
-            return await self._call(call, pool.waits, timeout, pool)
+            result: T = await self._call(call, pool.waits, timeout, pool)
+            return result
         return await self._perform(call, pool.waits, timeout)
 
     def _perform(

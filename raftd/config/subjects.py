@@ -29,7 +29,8 @@ def by_subject(flags: Iterable[str]) -> dict[str, list[str]]:
     """Return flags, such as ``--id``, by their subjects, in the order in which they are shown."""
     of_section = {section: subject for subject in _SECTIONS for section in _SECTIONS[subject]}
     of_flag = {f"--{option.flag_name}": of_section[option.section] for option in OPTIONS}
-    groups = {_START: list(_STARTING)} | {subject: [] for subject in (*_SECTIONS, _INSTEAD)}
+    groups = {_START: list(_STARTING)}
+    groups |= {subject: [] for subject in (*_SECTIONS, _INSTEAD)}
     for flag in flags:
         if flag not in _STARTING:
             groups[of_flag.get(flag, _INSTEAD)].append(flag)

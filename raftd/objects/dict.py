@@ -130,7 +130,7 @@ class ReplicatedDict(Replicated, Generic[V], MutableMapping[str, V]):
         return self.items.setdefault(key, default)
 
     @Marker(cluster_version=ROWS_VERSION)
-    def update(self, items: Mapping[str, V]) -> None:  # type: ignore[override]
+    def update(self, items: Mapping[str, V]) -> None:
         """Set several keys in one call."""
         self.items.update(items)
 

@@ -280,7 +280,8 @@ class ReplicatedQueue(Replicated, Generic[T], Sequence[T]):
         return self._item(index)
 
     def __reversed__(self) -> Iterator[T]:
-        return iter(ReplicatedQueue.copy(self)[::-1])
+        items: list[T] = ReplicatedQueue.copy(self)
+        return iter(items[::-1])
 
     def __iter__(self) -> Iterator[T]:
         return iterate(self, "values", ReplicatedQueue.copy)
@@ -290,7 +291,8 @@ class ReplicatedQueue(Replicated, Generic[T], Sequence[T]):
 
     def index(self, value: Any, start: int = 0, stop: int = sys.maxsize) -> int:
         """Return the position of the first waiting item that equals ``value``; else ValueError."""
-        return ReplicatedQueue.copy(self).index(value, start, stop)
+        items: list[T] = ReplicatedQueue.copy(self)
+        return items.index(value, start, stop)
 
     @readonly
     def _repr_items(self) -> list[Any]:

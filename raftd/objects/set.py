@@ -39,7 +39,7 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
         self.items = dict(_pairs(items))
 
     @Marker(cluster_version=ROWS_VERSION, tuples=True)
-    def add(self, item: T) -> bool:  # type: ignore[override]
+    def add(self, item: T) -> bool:
         """Add ``item``; return whether it is new."""
         key = key_in(self.items, item)
         if key in self.items:
@@ -54,7 +54,7 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
             self.items.setdefault(key, item)
 
     @Marker(cluster_version=ROWS_VERSION, tuples=True, frees_space=True)
-    def discard(self, item: T) -> bool:  # type: ignore[override]
+    def discard(self, item: T) -> bool:
         """Remove ``item``; return whether it was there."""
         return self.items.pop(key_in(self.items, item), self) is not self
 

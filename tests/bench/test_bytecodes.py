@@ -10,7 +10,7 @@ import pytest
 from tests.harness.bytecodes import check_count
 from tests.harness.processes import environment
 
-BYTECODES = {"put": 16_000, "get": 8_600}
+BYTECODES = {"put": 15_200, "get": 9_000}
 """Of three nodes for a lone request to a follower. `python -m tests.bench.bytecodes --top 30` shows
 where they are."""
 

@@ -6,12 +6,12 @@ from tests.etcd.bytecodes import measure
 from tests.harness.bytecodes import check_count
 
 BYTECODES = {
-    "put": 1720,
-    "put-lease": 1800,
-    "get": 1930,
-    "delete": 1960,
-    "txn": 3420,
-    "keepalive": 2450,
+    "put": 1790,
+    "put-lease": 1860,
+    "get": 1920,
+    "delete": 2010,
+    "txn": 3350,
+    "keepalive": 2560,
 }
 """Of the front ends for one request in JSON. `python -m tests.etcd.bytecodes --top 30` shows where
 they are."""

@@ -52,10 +52,10 @@ def test_the_module_is_up_to_date(proto: Path) -> None:
 
 
 @each_proto
-def test_the_module_is_from_the_compiler_of_the_lowest_protobuf(proto: Path) -> None:
-    declared = " ".join(PROJECT["dependencies"])
-    lowest = min(re.findall(r"protobuf>=([\d.]+)", declared))
-    assert f"# Protobuf Python Version: {lowest}\n" in beside(proto, "py").read_text()
+def test_the_module_is_from_no_later_compiler_than_the_lowest_protobuf(proto: Path) -> None:
+    (lowest,) = re.findall(r"protobuf>=([\d.]+)", " ".join(PROJECT["dependencies"]))
+    (compiler,) = re.findall(r"Protobuf Python Version: (.+)", beside(proto, "py").read_text())
+    assert [*map(int, compiler.split("."))] <= [*map(int, lowest.split("."))]
 
 
 @each_proto

@@ -212,9 +212,10 @@ class Claim(Tenure):
     def _find_predecessor(self) -> Steps[int]:
         """Update `_predecessor`; return the revision that was read, or 0 if the claim is gone."""
         changed_at, self._changed_at = self._changed_at, 0
-        found: KvQueryResult
         if self._predecessor is not None and not changed_at:
-            found = yield read(kv.get(self._predecessor.key), timeout=self._timeout())
+            found: KvQueryResult = yield read(
+                kv.get(self._predecessor.key), timeout=self._timeout()
+            )
             if _has(found, self._predecessor):
                 return found.revision
         while True:

@@ -487,7 +487,8 @@ class _Dict(StandIn):
     _base: Any = dict
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._part)
+        items: Iterator[Any] = iter(self._part)
+        return items
 
     def __reversed__(self) -> Iterator[Any]:
         keys: Iterator[Any] = reversed(self._part)
@@ -625,7 +626,8 @@ class _Set(StandIn):
             self._write(item, item)
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._part)
+        items: Iterator[Any] = iter(self._part)
+        return items
 
 
 def _passing_on(name: str) -> Callable[..., Any]:
