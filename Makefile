@@ -75,7 +75,7 @@ setup: $(STAMP) ;@:
 is_python = [[ $$($(1) -V 2>&1) == "Python $(2)."* ]]
 
 $(STAMP): requirements.lock pyproject.toml .python-version
-	@$(call is_python,$(BIN)/python,$(PYTHON_VERSION)) || { \
+	@test -x $(BIN)/pip && $(call is_python,$(BIN)/python,$(PYTHON_VERSION)) || { \
 	  $(call is_python,$(PYTHON),$(PYTHON_VERSION)) || { \
 	    echo "Python $(PYTHON_VERSION) is needed, and $(PYTHON) is missing or another version: install it, or set PYTHON=" >&2; \
 	    exit 1; }; \
