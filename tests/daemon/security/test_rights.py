@@ -14,12 +14,13 @@ import time
 import pytest
 
 from raftctl.ports import free_port
+from raftd.service.remote import STALL_SECONDS
 from raftwire import Client, admin, kv, limits
 from raftwire.proto.admin_pb2 import MemberChangeRequest, Request
 from raftwire.proto.kv_pb2 import KvCommand, KvCompare, KvQuery
 from tests.harness.certificates import Authority
 from tests.harness.ctl import on, raftctl, run_ctl
-from tests.harness.processes import running_cluster, wait_for
+from tests.harness.processes import DEADLINE, running_cluster, wait_for
 from tests.harness.secured import Frames, Secured
 
 CLIENTS = {
@@ -464,6 +465,7 @@ def test_cancelled_streams_do_not_fill_the_pipeline(cluster):
 @pytest.mark.long
 def test_half_a_frame_ends_its_connection(cluster):
     with cluster.frames("writer") as frames:
+        frames.sock.settimeout(STALL_SECONDS + DEADLINE)
         frames.sock.sendall(b"\0\0\1\0half")
         error = frames.receive().error
     assert (error.code, error.outcome) == ("CONNECT", 2)
