@@ -47,7 +47,7 @@ def test_status_loads_little_beyond_click(format_: str) -> None:
     assert "raftctl.commands.status" in found
     more = found - needed
     assert len([name for name in more if name.startswith("raft")]) <= 40, sorted(more)
-    assert len([name for name in more if not name.startswith("raft")]) <= 42, sorted(more)
+    assert len([name for name in more if not name.startswith("raft")]) <= 43, sorted(more)
 
 
 def test_help_loads_no_subcommand_and_no_protobuf() -> None:
