@@ -6,6 +6,8 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes.util
+import functools
 import io
 import shutil
 import sys
@@ -20,13 +22,14 @@ PACKAGES: Final = {
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
     "fish": "fish",
+    "libfuse3": "fuse3",
     "mandoc": "mandoc",
     "node": "nodejs",
     "promtool": "prometheus",
     "strace": "strace",
     "systemd-analyze": "systemd",
 }
-"""The Debian package of each program."""
+"""The Debian package of each program or shared library."""
 
 
 def needs(*programs: str) -> pytest.MarkDecorator:
@@ -35,10 +38,19 @@ def needs(*programs: str) -> pytest.MarkDecorator:
     return pytest.mark.needs(*programs)
 
 
+@functools.cache
+def _has_library(name: str) -> bool:
+    return ctypes.util.find_library(name.removeprefix("lib")) is not None
+
+
+def _is_installed(name: str) -> bool:
+    return _has_library(name) if name.startswith("lib") else shutil.which(name) is not None
+
+
 def missing(item: pytest.Item) -> list[str]:
     """Return the programs that a test needs and that are missing."""
     marks = item.iter_markers("needs")
-    return [name for mark in marks for name in mark.args if shutil.which(name) is None]
+    return [name for mark in marks for name in mark.args if not _is_installed(name)]
 
 
 class _Counts:

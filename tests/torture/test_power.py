@@ -14,6 +14,7 @@ import pytest
 from raftd.storage.kvstore import ColumnFamily
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.checkers import Violation
+from tests.harness.needs import needs
 from tests.harness.processes import wait_for
 from tests.torture.judge import check_with_log
 from tests.torture.medium import Medium
@@ -169,6 +170,7 @@ def flush(path: Path) -> None:
 
 
 @mounted
+@needs("libfuse3")
 def test_a_mounted_disk_forgets_what_was_not_flushed(disk: ForgetfulDisk) -> None:
     flushed, torn, unnamed = (disk.path / name for name in ("flushed", "torn", "unnamed"))
     for path in (flushed, torn):
@@ -193,6 +195,7 @@ def test_a_mounted_disk_forgets_what_was_not_flushed(disk: ForgetfulDisk) -> Non
 
 
 @mounted
+@needs("libfuse3")
 @pytest.mark.long
 def test_nothing_is_lost_with_the_power() -> None:
     chosen = [kind for kind in kinds() if kind.kind == "power"]
@@ -224,6 +227,7 @@ while True:
 
 
 @mounted
+@needs("libfuse3")
 @pytest.mark.long
 def test_a_store_keeps_a_prefix_with_all_synced_batches(
     disk: ForgetfulDisk, rng: random.Random
@@ -269,12 +273,14 @@ def blackout(*options: str) -> None:
 
 
 @mounted
+@needs("libfuse3")
 def test_everything_acknowledged_is_there_after_a_blackout() -> None:
     blackout()
 
 
 @pytest.mark.long
 @mounted
+@needs("libfuse3")
 def test_without_fsync_a_blackout_loses_what_was_acknowledged() -> None:
     """The proof that the tests above could fail."""
     # The first sign is a write that the log lacks, or a read that saw such a write.

@@ -18,6 +18,7 @@ import pytest
 
 from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftwire import AdminError
+from tests.harness.needs import needs
 from tests.harness.processes import Cluster, Node, running_cluster, wait_for
 from tests.harness.strace import may_trace
 
@@ -230,6 +231,7 @@ def test_a_truncated_manifest_hides_no_acknowledged_write(node: Node) -> None:
         pytest.param("openat", "EIO", "CURRENT", marks=pytest.mark.long),
     ],
 )
+@needs("strace")
 def test_an_io_error_at_the_start_is_not_called_damage(
     node: Node, monkeypatch: pytest.MonkeyPatch, call: str, error: str, pattern: str
 ) -> None:

@@ -20,6 +20,7 @@ import pytest
 
 from raftctl.ports import free_port
 from raftwire import AdminError, Client
+from tests.harness.needs import needs
 from tests.harness.processes import (
     Cluster,
     Node,
@@ -270,6 +271,7 @@ def newest(node: Node, pattern: str) -> Path:
 
 @pytest.mark.sample(2)
 @traced
+@needs("strace")
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("call", ["fdatasync", "write"])
 def test_an_error_of_the_disk_stops_its_node_and_nothing_is_lost(
@@ -303,6 +305,7 @@ def read_all(client: Client) -> None:
 
 
 @traced
+@needs("strace")
 def test_an_error_while_reading_stops_the_node() -> None:
     with running_cluster(1, "--state-machine", "kv") as cluster:
         node = cluster[1]
@@ -343,6 +346,7 @@ def test_a_node_stops_when_its_data_is_removed(three: Cluster) -> None:
 
 @pytest.mark.sample(1)
 @traced
+@needs("strace")
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_a_slow_disk_causes_no_needless_election(patient: Cluster, role: str) -> None:
     three = patient

@@ -17,6 +17,7 @@ from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore
 from raftwire import AdminError
 from tests.harness.ctl import raftctl
+from tests.harness.needs import needs
 from tests.harness.processes import environment, running_cluster
 from tests.harness.strace import may_trace
 
@@ -202,6 +203,7 @@ def test_without_the_list_of_tables_keys_that_are_only_in_the_wal_are_salvaged(p
 
 
 @pytest.mark.long
+@needs("strace")
 def test_a_failing_disk_is_salvaged(cluster):
     """It is mounted read-only, and one read of a table fails."""
     node, failing = cluster[1], cluster.folder / "damaged"
