@@ -19,6 +19,8 @@ from tests.bench.machine import kill, start, wait_for
 _GO_PACKAGES = "/usr/share/gocode"
 """Where Debian's golang-etcd-server-dev puts etcd's sources."""
 
+_CLIENT_3_5, _CLIENT_3_4 = "go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/clientv3"
+
 
 def is_installed() -> bool:
     """Whether etcd can be measured; say what to install if it cannot."""
@@ -28,18 +30,31 @@ def is_installed() -> bool:
     return False
 
 
+def go_program(folder: Path) -> Path | None:
+    """Return the program of a folder's main.go, built with etcd's client from $GOPATH or Debian.
+
+    Returns None if Go or the sources of that client are missing.
+    """
+    packages = os.environ.get("GOPATH", _GO_PACKAGES)
+    client = next((c for c in (_CLIENT_3_5, _CLIENT_3_4) if Path(packages, "src", c).is_dir()), "")
+    if not (client and shutil.which("go")):
+        return None
+    with tempfile.TemporaryDirectory(prefix="raft-bench-go-") as work:
+        source = Path(work, "main.go")
+        source.write_text((folder / "main.go").read_text().replace(_CLIENT_3_5, client))
+        go = ["env", "GO111MODULE=off", f"GOPATH={packages}", f"GOCACHE={work}/cache", "go"]
+        return cached(folder.name, source, lambda to: [*go, "build", "-o", str(to), str(source)])
+
+
 def generator() -> Load | None:
     """Return the load generator in Go, which is built when it is needed; None without Go."""
-    if not (shutil.which("go") and Path(_GO_PACKAGES, "src/go.etcd.io/etcd/clientv3").is_dir()):
-        print(
-            "etcd is left out of rows without Python: install golang-go and golang-etcd-server-dev",
-            file=sys.stderr,
-        )
-        return None
-    with tempfile.TemporaryDirectory(prefix="raft-bench-go-") as cache:
-        go = ["env", "GO111MODULE=off", f"GOPATH={_GO_PACKAGES}", f"GOCACHE={cache}", "go", "build"]
-        source = Path(__file__).with_name("etcd_load") / "main.go"
-        return Load(cached("etcd_load", source, lambda to: [*go, "-o", str(to), str(source)]))
+    if program := go_program(Path(__file__).with_name("etcd_load")):
+        return Load(program)
+    print(
+        "etcd is left out of rows without Python: install golang-go and golang-etcd-server-dev",
+        file=sys.stderr,
+    )
+    return None
 
 
 def version() -> str:

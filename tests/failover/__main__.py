@@ -6,7 +6,6 @@ The exit status is 1 if raftd is worse in a count. tests/bench/README.md describ
 import argparse
 import contextlib
 import json
-import os
 import shutil
 import subprocess
 import sys
@@ -15,7 +14,6 @@ import time
 from pathlib import Path
 
 from tests.bench import etcd
-from tests.bench.load import cached
 from tests.failover.counts import WATCHERS, WORKERS, Counts, worse
 from tests.failover.faults import FAULTS
 from tests.failover.systems import PATIENCE, Etcd, Raftd
@@ -25,22 +23,15 @@ _OPTIONS = ("--timeout=5s", "--pause=0.1s", "--ttl=10", "--holders=3", f"--worke
 _CALM_SECONDS = 2
 """The clients run for so long before and after a fault."""
 
-_CLIENT_3_5, _CLIENT_3_4 = "go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/clientv3"
 _COLUMNS = ("calls", "failed", "wrong or empty", "ended watches", "lost locks", "longest gap, s")
 
 
 def go_client():
-    """Return the program in Go, built with the sources of etcd's client in $GOPATH or Debian's."""
-    packages = os.environ.get("GOPATH", "/usr/share/gocode")
-    client = next((c for c in (_CLIENT_3_5, _CLIENT_3_4) if Path(packages, "src", c).is_dir()), "")
-    if not (client and shutil.which("go") and shutil.which("etcd") and shutil.which("etcdctl")):
+    """Return the client program in Go; exit if it or etcd cannot be had."""
+    program = etcd.go_program(Path(__file__).with_name("go_client"))
+    if not (program and shutil.which("etcd") and shutil.which("etcdctl")):
         sys.exit("install etcd-server, etcd-client, golang-go and golang-etcd-server-dev")
-    text = (Path(__file__).with_name("go_client") / "main.go").read_text()
-    with tempfile.TemporaryDirectory() as folder:
-        source = Path(folder, "main.go")
-        source.write_text(text.replace(_CLIENT_3_5, client))
-        go = ["env", "GO111MODULE=off", f"GOPATH={packages}", "go", "build"]
-        return cached("failover", source, lambda to: [*go, "-o", str(to), str(source)])
+    return program
 
 
 class Program:
