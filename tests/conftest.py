@@ -15,7 +15,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from raftwire.errors import encodable
-from tests.harness.needs import PACKAGES, missing
+from tests.harness.needs import skip_if_unmet
 
 DEFAULT_SEED = 20_240_229
 _OBJECTS_BETWEEN_COLLECTIONS = 20_000
@@ -157,8 +157,7 @@ def short_dir() -> Iterator[Path]:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    for program in missing(item):
-        pytest.skip(f"{program} is not installed (Debian: {PACKAGES[program]})")
+    skip_if_unmet(item)
 
 
 def pytest_report_header(config: pytest.Config) -> str:

@@ -23,6 +23,7 @@ from tests.etcd.replay import MAKE_ROOM, limit_modules, replay
 from tests.etcd.servers import b64, running_raftd
 from tests.etcd.test_kv_version_1 import commands, key, keys, often
 from tests.etcd.test_kv_version_2 import Store
+from tests.harness.needs import needs
 from tests.harness.processes import DEADLINE, wait_for
 
 # python -m tests.etcd.test_kv_version_3 | OLD/bin/python -P tests/etcd/replay.py 2
@@ -201,7 +202,7 @@ def test_below_version_3_a_large_range_is_refused_whole(short_dir, monkeypatch):
     in_node(short_dir, monkeypatch, test, max_cluster_version="2")
 
 
-@pytest.mark.needs("etcdctl")
+@needs("etcdctl")
 @pytest.mark.parametrize("count", [10_500, pytest.param(105_000, marks=pytest.mark.long)])
 def test_etcdctl_deletes_a_prefix_of_any_size(count):
     with running_raftd() as cluster, cluster.client(timeout=DEADLINE) as client:

@@ -12,6 +12,7 @@ import io
 import shutil
 import sys
 from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -25,32 +26,46 @@ PACKAGES: Final = {
     "libfuse3": "fuse3",
     "mandoc": "mandoc",
     "node": "nodejs",
+    "openssl": "openssl",
     "promtool": "prometheus",
     "strace": "strace",
     "systemd-analyze": "systemd",
 }
 """The Debian package of each program or shared library."""
 
+_LIBRARIES: Final = {"libfuse3": "fuse3"}
+"""The shared libraries among them, with the names that the linker knows."""
 
-def needs(*programs: str) -> pytest.MarkDecorator:
-    """Skip a test if one of these programs is not installed."""
+
+def needs(*programs: str, why_not: Callable[[], str] = lambda: "") -> pytest.MarkDecorator:
+    """Skip a test if one of these programs is not installed, or `why_not` returns a reason.
+
+    `why_not` says what keeps the host from using them, such as a lack of rights.
+    """
     assert PACKAGES.keys() >= set(programs)
-    return pytest.mark.needs(*programs)
+    return pytest.mark.needs(*programs, why_not=why_not)
 
 
 @functools.cache
-def _has_library(name: str) -> bool:
-    return ctypes.util.find_library(name.removeprefix("lib")) is not None
-
-
 def _is_installed(name: str) -> bool:
-    return _has_library(name) if name.startswith("lib") else shutil.which(name) is not None
+    if name in _LIBRARIES:
+        return ctypes.util.find_library(_LIBRARIES[name]) is not None
+    return shutil.which(name) is not None
 
 
 def missing(item: pytest.Item) -> list[str]:
     """Return the programs that a test needs and that are missing."""
     marks = item.iter_markers("needs")
     return [name for mark in marks for name in mark.args if not _is_installed(name)]
+
+
+def skip_if_unmet(item: pytest.Item) -> None:
+    """Skip a test if the host lacks what it needs."""
+    for program in missing(item):
+        pytest.skip(f"{program} is not installed (Debian: {PACKAGES[program]})")
+    for mark in item.iter_markers("needs"):
+        if reason := mark.kwargs["why_not"]():
+            pytest.skip(reason)
 
 
 class _Counts:

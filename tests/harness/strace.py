@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import shutil
 import signal
 import subprocess
 from functools import cache
 from pathlib import Path
 
+from tests.harness.needs import needs
 from tests.harness.processes import Node, wait_for
 
 INJECTED = "(INJECTED)"
@@ -17,12 +17,13 @@ DELAYED = "(DELAYED)"
 @cache
 def may_trace() -> str:
     """Return why processes cannot be traced in this environment; empty: they can."""
-    if shutil.which("strace") is None:
-        return "strace is not installed"
     found = subprocess.run(
         ["strace", "-f", "-o", "/dev/null", "true"], capture_output=True, check=False, timeout=60
     )
     return "" if found.returncode == 0 else "processes may not be traced here"
+
+
+needs_strace = needs("strace", why_not=may_trace)
 
 
 class Strace:

@@ -14,14 +14,12 @@ from raftd.storage.data_dir import INITIALIZING
 from raftd.storage.kvstore import ColumnFamily
 from raftd.storage.rocksdb import RocksStore
 from raftwire._folders import sync_parents
-from tests.harness.needs import needs
-from tests.torture.power import ForgetfulDisk, missing
+from tests.torture.marks import needs_fuse
+from tests.torture.power import ForgetfulDisk
 
 
 @pytest.fixture(scope="module")
 def disk(tmp_path_factory):
-    if why_not := missing():
-        pytest.skip(why_not)
     made = ForgetfulDisk(tmp_path_factory.mktemp("power") / "disk")
     yield made
     made.close()
@@ -37,7 +35,7 @@ def _write(store, value):
 
 
 @pytest.mark.parametrize("origin", ["node", "operator", "moved", "link"])
-@needs("libfuse3")
+@needs_fuse
 def test_a_data_directory(disk, tmp_path, origin):
     path = disk.path / origin / "raftd" / "1"
     if origin in ("operator", "link"):
@@ -56,7 +54,7 @@ def test_a_data_directory(disk, tmp_path, origin):
     assert found == b"last"
 
 
-@needs("libfuse3")
+@needs_fuse
 def test_the_first_snapshot(disk):
     file = PartialFile(disk.path / "snapshots" / "first.tmp")
     file.stream.write(b"state")
@@ -65,7 +63,7 @@ def test_the_first_snapshot(disk):
     assert path.read_bytes() == b"state"
 
 
-@needs("libfuse3")
+@needs_fuse
 def test_a_certificate_authority(disk):
     folder = disk.path / "secrets" / "tls"
     command = "raftctl", "tls", "init", "--cluster", "shop", "--dir", folder

@@ -14,17 +14,13 @@ import pytest
 from raftd.storage.kvstore import ColumnFamily
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.checkers import Violation
-from tests.harness.needs import needs
 from tests.harness.processes import wait_for
 from tests.torture.judge import check_with_log
+from tests.torture.marks import needs_fuse
 from tests.torture.medium import Medium
-from tests.torture.power import ForgetfulDisk, PowerScene, kinds, missing
+from tests.torture.power import ForgetfulDisk, PowerScene, kinds
 from tests.torture.round import Round
 from tests.torture.workload import Collector, Workload
-
-_WHY_NOT = missing()
-mounted = pytest.mark.skipif(bool(_WHY_NOT), reason=_WHY_NOT)
-
 
 # --- the medium itself ---------------------------------------------------------------------------
 
@@ -169,8 +165,7 @@ def flush(path: Path) -> None:
         os.close(fd)
 
 
-@mounted
-@needs("libfuse3")
+@needs_fuse
 def test_a_mounted_disk_forgets_what_was_not_flushed(disk: ForgetfulDisk) -> None:
     flushed, torn, unnamed = (disk.path / name for name in ("flushed", "torn", "unnamed"))
     for path in (flushed, torn):
@@ -194,8 +189,7 @@ def test_a_mounted_disk_forgets_what_was_not_flushed(disk: ForgetfulDisk) -> Non
     assert sorted(path.name for path in disk.path.iterdir()) == ["renamed", "torn"]
 
 
-@mounted
-@needs("libfuse3")
+@needs_fuse
 @pytest.mark.long
 def test_nothing_is_lost_with_the_power() -> None:
     chosen = [kind for kind in kinds() if kind.kind == "power"]
@@ -226,8 +220,7 @@ while True:
 """
 
 
-@mounted
-@needs("libfuse3")
+@needs_fuse
 @pytest.mark.long
 def test_a_store_keeps_a_prefix_with_all_synced_batches(
     disk: ForgetfulDisk, rng: random.Random
@@ -272,15 +265,13 @@ def blackout(*options: str) -> None:
         check_with_log(workload.history, workload.refused, collector.log)
 
 
-@mounted
-@needs("libfuse3")
+@needs_fuse
 def test_everything_acknowledged_is_there_after_a_blackout() -> None:
     blackout()
 
 
 @pytest.mark.long
-@mounted
-@needs("libfuse3")
+@needs_fuse
 def test_without_fsync_a_blackout_loses_what_was_acknowledged() -> None:
     """The proof that the tests above could fail."""
     # The first sign is a write that the log lacks, or a read that saw such a write.

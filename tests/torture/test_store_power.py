@@ -12,16 +12,14 @@ from raftd.storage import wal
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_opening import read_manifest
 from raftd.storage.wal_verdict import Expected
-from tests.harness.needs import needs
 from tests.torture import store_history
-from tests.torture.power import ForgetfulDisk, missing
+from tests.torture.marks import needs_fuse
+from tests.torture.power import ForgetfulDisk
 from tests.torture.store_history import MANIFEST_SIZES, open_store, writes_in
 
 
 @pytest.fixture
 def disk(tmp_path):
-    if why_not := missing():
-        pytest.skip(why_not)
     with closing(ForgetfulDisk(tmp_path / "disk")) as made:
         yield made
 
@@ -37,7 +35,7 @@ def is_known_limit(data_dir):
     return is_torn and not manifest.flushed and int(files[1].stem) < manifest.number
 
 
-@needs("libfuse3")
+@needs_fuse
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("attempt", range(15))
 def test_no_power_cut_looks_like_damage(disk, rng, attempt):

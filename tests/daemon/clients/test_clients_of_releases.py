@@ -8,6 +8,7 @@ import pytest
 
 from raftctl.ports import free_port
 from raftwire import AdminError, Client, kv
+from tests.harness.needs import needs
 from tests.harness.processes import DEADLINE, running_cluster, wait_for
 from tests.releases import FIRST, SECOND
 from tests.releases.build import build, clean_environment
@@ -95,7 +96,7 @@ def test_locks_of_the_second_release_exclude_new_ones():
         excludes(client, "job", old)
 
 
-@pytest.mark.needs("etcdctl")
+@needs("etcdctl")
 def test_locks_of_etcdctl_exclude_ours():
     address = f"127.0.0.1:{free_port()}"
     with running_cluster(1, "--client-listen", address, "--insecure-clients") as one:

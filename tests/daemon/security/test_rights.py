@@ -20,6 +20,7 @@ from raftwire.proto.admin_pb2 import MemberChangeRequest, Request
 from raftwire.proto.kv_pb2 import KvCommand, KvCompare, KvQuery
 from tests.harness.certificates import Authority
 from tests.harness.ctl import on, raftctl, run_ctl
+from tests.harness.needs import needs
 from tests.harness.processes import DEADLINE, running_cluster, wait_for
 from tests.harness.secured import Frames, Secured
 
@@ -521,7 +522,7 @@ def test_locks_work_within_a_prefix(cluster):
             pytest.fail("it holds a lock of another prefix")
 
 
-@pytest.mark.needs("etcdctl")
+@needs("etcdctl")
 def test_the_prefix_holds_over_grpc(cluster):
     def etcdctl(name, *words):
         files = [f"--{option}={file}" for option, file in cluster.files(name).items()]

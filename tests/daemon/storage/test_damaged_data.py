@@ -18,9 +18,8 @@ import pytest
 
 from raftd.storage.sync_mark import SYNC_MARK_FILE
 from raftwire import AdminError
-from tests.harness.needs import needs
 from tests.harness.processes import Cluster, Node, running_cluster, wait_for
-from tests.harness.strace import may_trace
+from tests.harness.strace import needs_strace
 
 CORRUPT = 9
 IDENTITY = 4
@@ -231,12 +230,10 @@ def test_a_truncated_manifest_hides_no_acknowledged_write(node: Node) -> None:
         pytest.param("openat", "EIO", "CURRENT", marks=pytest.mark.long),
     ],
 )
-@needs("strace")
+@needs_strace
 def test_an_io_error_at_the_start_is_not_called_damage(
     node: Node, monkeypatch: pytest.MonkeyPatch, call: str, error: str, pattern: str
 ) -> None:
-    if why_not := may_trace():
-        pytest.skip(why_not)
     only = ["-P", str(largest(node.data_dir, pattern))] if pattern else []
     faults = ["-e", f"trace={call}", "-e", f"inject={call}:error={error}"]
     with monkeypatch.context() as patched:

@@ -20,7 +20,6 @@ import pytest
 
 from raftctl.ports import free_port
 from raftwire import AdminError, Client
-from tests.harness.needs import needs
 from tests.harness.processes import (
     Cluster,
     Node,
@@ -30,13 +29,11 @@ from tests.harness.processes import (
     wait_for,
 )
 from tests.harness.snapshot_proxy import SnapshotProxy
-from tests.harness.strace import DELAYED, INJECTED, Strace, may_trace
+from tests.harness.strace import DELAYED, INJECTED, Strace, needs_strace
 
 DISK = 74
 """Exit status of a node whose disk fails."""
 LIMIT = 71
-
-traced = pytest.mark.skipif(bool(may_trace()), reason=may_trace())
 
 
 @contextlib.contextmanager
@@ -270,8 +267,7 @@ def newest(node: Node, pattern: str) -> Path:
 
 
 @pytest.mark.sample(2)
-@traced
-@needs("strace")
+@needs_strace
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("call", ["fdatasync", "write"])
 def test_an_error_of_the_disk_stops_its_node_and_nothing_is_lost(
@@ -304,8 +300,7 @@ def read_all(client: Client) -> None:
         assert client.kv.get(f"k{number}", consistency="stale") is not None, "a key is missing"
 
 
-@traced
-@needs("strace")
+@needs_strace
 def test_an_error_while_reading_stops_the_node() -> None:
     with running_cluster(1, "--state-machine", "kv") as cluster:
         node = cluster[1]
@@ -345,8 +340,7 @@ def test_a_node_stops_when_its_data_is_removed(three: Cluster) -> None:
 
 
 @pytest.mark.sample(1)
-@traced
-@needs("strace")
+@needs_strace
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_a_slow_disk_causes_no_needless_election(patient: Cluster, role: str) -> None:
     three = patient

@@ -17,9 +17,8 @@ from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_salvage import DamagedStore
 from raftwire import AdminError
 from tests.harness.ctl import raftctl
-from tests.harness.needs import needs
 from tests.harness.processes import environment, running_cluster
-from tests.harness.strace import may_trace
+from tests.harness.strace import needs_strace
 
 IN_TABLES, IN_WAL = 120, 20
 VALUES = {
@@ -203,14 +202,14 @@ def test_without_the_list_of_tables_keys_that_are_only_in_the_wal_are_salvaged(p
 
 
 @pytest.mark.long
-@needs("strace")
+@needs_strace
 def test_a_failing_disk_is_salvaged(cluster):
     """It is mounted read-only, and one read of a table fails."""
     node, failing = cluster[1], cluster.folder / "damaged"
     node.data_dir.rename(failing)
     mount = ["mount", "--bind", "-o", "ro", failing, failing]
-    if may_trace() or subprocess.run(mount, capture_output=True, check=False).returncode:
-        pytest.skip("nothing may be mounted or traced here")
+    if subprocess.run(mount, capture_output=True, check=False).returncode:
+        pytest.skip("nothing may be mounted here")
     table = max((failing / "db").glob("*.sst"), key=lambda path: path.stat().st_size)
     # The first read takes a megabyte; after it, the table is read page by page.
     fault = ["-P", table, "-e", "trace=pread64", "-e", "inject=pread64:error=EIO:when=1..2"]

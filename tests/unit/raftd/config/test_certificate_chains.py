@@ -18,6 +18,7 @@ from raftd.config.daemon_config import load
 from raftd.telemetry.logger import new_log
 from raftd.transport.tls import Security
 from tests.harness.ctl import run_ctl
+from tests.harness.needs import needs
 
 HOUR, DAY = 3600, 24 * 3600
 
@@ -155,7 +156,7 @@ def test_an_intermediate_alone_admits_its_clients_and_no_others(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.needs("openssl")
+@needs("openssl")
 @pytest.mark.parametrize("key", ["rsa:2048", "ed25519"])
 def test_a_chain_made_by_openssl(tmp_path, key):
     def openssl(name, issuer, *extensions):
