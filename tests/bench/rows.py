@@ -145,7 +145,8 @@ class System:
 
     def _python(self, driver: str, *more: object) -> Load:
         tls = () if self._nodes.certificates is None else ("--tls", self._nodes.certificates)
-        if isinstance(self._nodes, Etcd):
+        # An earlier release brings its own client; those that others wrote are the same for all.
+        if driver != "raftwire":
             return python_load(driver, *tls, *more)
         return python_load(driver, *tls, *more, python=self._nodes.python)
 

@@ -1,7 +1,8 @@
 """Measures rows of the table beside an earlier release, in alternating pairs of runs.
 
 The ratio to etcd depends on the machine, so two tables cannot show whether raftd has become slower.
-Each release uses its own nodes and clients, on the same Python and packages.
+Each release uses its own nodes, raftwire and pinned packages. RELEASE_PYTHON in the environment
+names another interpreter for the earlier one.
 """
 
 import argparse
@@ -44,8 +45,10 @@ def main():
     parser.add_argument("--pairs", type=int, default=21)
     parser.add_argument("--seconds", type=float, default=0.7, help="of each run")
     options = parser.parse_args()
-    source = build(options.commit).source
-    python = ["env", "-C", str(source), f"PYTHONPATH={source}:{source}/common", sys.executable]
+    release = build(options.commit)
+    source = release.source
+    python = ["env", "-C", str(source), f"PYTHONPATH={source}:{source}/common"]
+    python.append(release.program("python"))
     rows = [_ROWS[name] for name in options.rows]
     for kind in dict.fromkeys(row.cluster for row in rows):
         with scratch() as folder, ExitStack() as stack:
