@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from itertools import combinations
 from typing import Any, Final
 
+from tests.simulation.combined.failpoints import FAILPOINTS
 from tests.simulation.engine.faults import POINTS
 from tests.simulation.engine.swarm import MECHANISMS
 
@@ -112,13 +113,15 @@ _OF_OPERATOR: Final = EXPECTED_OF_OPERATOR | {
 }
 _OF_SECTORS: Final = frozenset({"committed_entries_lost", "all_incomplete", "loss_proven"})
 _OF_WRONG: Final = frozenset({"contained", "repaired", "backup_refused", "frame_damaged"})
+_AT_FAILPOINTS: Final = frozenset(f"crash_at_{name}" for name in FAILPOINTS)
+_OF_OTHERS: Final = frozenset({"read_by_lease", "object_call"})
 
 EXPECTED_OF_PROFILE: Final = {
-    "combined": PAIRS | _OF_OPERATOR | _OF_SECTORS | _OF_WRONG | {"read_by_lease", "object_call"},
+    "combined": PAIRS | _OF_OPERATOR | _OF_SECTORS | _OF_WRONG | _AT_FAILPOINTS | _OF_OTHERS,
     "operator": _OF_OPERATOR,
     "lost-sectors": _OF_SECTORS,
     "unequal-timeouts": frozenset({"read_by_lease"}),
-    "wrong-members": _OF_WRONG,
+    "wrong-members": _OF_WRONG | _AT_FAILPOINTS,
 }
 
 

@@ -358,3 +358,10 @@ plant(
     ("raftd.duties.handover:Handover._for_snapshot", "self._node.cluster.sync.unserved()", "()"),
     needs=_with("snapshots"),
 )
+plant(
+    "combined-stage-outlives-a-crash",
+    "what was staged before a crash becomes a part of the next snapshot's state",
+    "I13",
+    ("raftd.snapshot.install:clear_stage", "if found:", "if False:"),
+    needs=_with("snapshots", "restarts", "objects"),
+)

@@ -5,14 +5,18 @@ The usual properties must hold as long as fewer than a majority have lost synced
 
 from __future__ import annotations
 
+import random
+from functools import partial
+
 from raft import majority
 from raftd.storage.incomplete import SIDE_INCOMPLETE, TERM_UNKNOWN
 from tests.harness.checkers import has_majority
 from tests.harness.disk import KEEP_ALL, KEEP_NONE
+from tests.simulation.combined.failpoints import FAILPOINTS, Interruption
 from tests.simulation.combined.mechanism import Mechanism
-from tests.simulation.engine.faults import POINTS
+from tests.simulation.engine.faults import FLUSHING
 
-_REBOOT_MS = 400.0
+REBOOT_MS = 400.0
 """Longer than any message travels: no connection outlives a power cut."""
 
 
@@ -21,7 +25,7 @@ def cut_power(run, node, keep=KEEP_NONE, *, torn=False):
     was_up = node.up
     run.paused.pop(node.id, None)
     run.world.crash(node.id, keep)
-    node.boots_at = run.now + _REBOOT_MS
+    node.boots_at = run.now + REBOOT_MS
     if torn and was_up:
         node.kv.side_write(SIDE_INCOMPLETE, TERM_UNKNOWN)
 
@@ -38,8 +42,35 @@ class _Outages(Mechanism):
         return self.rng.sample(some, len(some)) or list(filter(None, [self.some_node()]))
 
 
-class Restarts(_Outages):
+class _AimedOutages(_Outages):
+    """Outages that also wait for a node at some failpoints: each lasts too short for chance."""
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._aim = random.Random(f"{type(self).__name__} {run.seed}")
+        self._places = []
+
+    def before_storm(self):
+        self._places = self._aim.sample(list(FAILPOINTS), self._aim.choice((0, 2, 4, 8)))
+
+    def at_failpoint(self, node, name):
+        if self.run.storm is not None and name in self._places and self._aim.random() < 0.7:
+            self._places.remove(name)
+            self.run.prolong(3000.0)  # Its next attempt may meet another one.
+            raise Interruption(node, name, partial(self.stop, node, name))
+
+    def stop(self, node, place):
+        """Stop a node that is at a failpoint, and start it later."""
+        raise NotImplementedError
+
+
+class Restarts(_AimedOutages):
     """A process is killed, now or in the middle of a turn, or hands its leadership over."""
+
+    def stop(self, node, place):
+        self.run.tell(f"kill {node.id} at {place}")
+        self.run.kill(node.id)
+        self.start_later(node)
 
     def strike(self):
         node, chance = self.some_node(), self.rng.random()
@@ -50,7 +81,7 @@ class Restarts(_Outages):
             self.run.tell(f"transfer from {node.id} to {target}")
             self.run.ask(node.id, 2.0, transfer_leader={"id": target})
         elif chance < 0.5:
-            place = self.rng.choice(POINTS["engine"])
+            place = self.rng.choice(FLUSHING)
             self.run.tell(f"kill {node.id} at {place}")
             self.world.arm_crash(node.id, self.rng.randrange(1, 4), KEEP_ALL, 0, place)
             self.start_later(node, 500.0)
@@ -64,15 +95,20 @@ class Restarts(_Outages):
             node.crash_after = 0
 
 
-class PowerCuts(_Outages):
+class PowerCuts(_AimedOutages):
     """Hosts lose all that they have not synced."""
+
+    def stop(self, node, place):
+        self.run.tell(f"power cut at {node.id} at {place}")
+        cut_power(self.run, node, self.rng.randrange(4))
+        self.start_later(node, REBOOT_MS)
 
     def strike(self):
         for node in self.victims():
             torn = self.rng.random() < 0.3
             self.run.tell(f"power cut at {node.id}{', torn' * torn}")
             cut_power(self.run, node, self.rng.choice((KEEP_NONE, KEEP_NONE, 1)), torn=torn)
-            self.start_later(node, _REBOOT_MS)
+            self.start_later(node, REBOOT_MS)
 
 
 class LostSectors(_Outages):
@@ -120,7 +156,7 @@ class LostSectors(_Outages):
             )
             if lost:
                 self.run.containment.forget(node)
-            self.start_later(node, _REBOOT_MS)
+            self.start_later(node, REBOOT_MS)
         if all(node.marked for node in nodes):
             self.world.checker.count("all_incomplete")
 
@@ -157,4 +193,4 @@ class LostSectors(_Outages):
             for node in self.world.nodes.values():
                 if node.up and node.raft.is_leader():
                     self.run.kill(node.id)
-                    self.world.last_messages_until = self.run.now + _REBOOT_MS
+                    self.world.last_messages_until = self.run.now + REBOOT_MS

@@ -33,6 +33,9 @@ class Mechanism:
     def after_record(self, node):
         """A node has just written a record that replaces entries, or has applied a change."""
 
+    def at_failpoint(self, node, name):
+        """A node is passing one of the daemon's failpoints; an `Interruption` ends its turn."""
+
     def calm(self):
         """End all faults; it may wait."""
 

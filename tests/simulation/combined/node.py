@@ -26,6 +26,7 @@ from raftwire.proto.kv_pb2 import KvCommand
 from tests.harness.checkers import has_majority
 from tests.harness.cluster import World
 from tests.harness.disk import KEEP_ALL
+from tests.simulation.combined.failpoints import Interruption
 from tests.simulation.combined.transfers import SnapshotConnection
 from tests.simulation.engine.engine import EngineNode
 from tests.simulation.engine.events import CALL
@@ -281,6 +282,8 @@ class FullWorld(World):
     """A cluster of such nodes, which tells its run's mechanisms what they must check."""
 
     node_class = FullNode
+    acting = None
+    """The node whose code runs now."""
     last_messages_until = 0.0
     """Until then, a leader that the operator has stopped can still stop a node with lost entries.
 
@@ -351,8 +354,15 @@ class FullWorld(World):
     def perform(self, node_id, action, pump=True):
         """Perform an action as a callback of the node's event loop, which may start tasks."""
         node = self.nodes.get(node_id)
-        with node.loop.running() if node is not None and node.up else nullcontext():
-            return super().perform(node_id, action, pump)
+        outer, self.acting = self.acting, node
+        try:
+            with node.loop.running() if node is not None and node.up else nullcontext():
+                return super().perform(node_id, action, pump)
+        except Interruption as interruption:
+            interruption.finish()
+            return True
+        finally:
+            self.acting = outer
 
     def completed(self, op, result, index, node):
         """Answer a client; the answer of a wrong member only counts as given."""

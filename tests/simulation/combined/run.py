@@ -23,7 +23,7 @@ from tests.harness.checkers import Violation
 from tests.harness.linearizability import check_linearizable
 from tests.objects import programs
 from tests.objects.run import Calls, Difference
-from tests.simulation.combined import hosts, ordinary, wrong
+from tests.simulation.combined import failpoints, hosts, ordinary, wrong
 from tests.simulation.combined.node import ELECTION_TICKS, FullObjectWorld, FullWorld
 from tests.simulation.combined.operator import Operator
 from tests.simulation.engine.events import CALL
@@ -102,7 +102,12 @@ class CombinedRun(OperatorRun):
             stack.callback(self.close)
             stack.enter_context(patch("raftd.snapshot.make.now_ms", lambda: int(self.now)))
             stack.enter_context(patch.object(logging.getLogger("raftd"), "disabled", new=True))
+            stack.enter_context(failpoints.reporting_to(self._at_failpoint))
             return super().run()
+
+    def _at_failpoint(self, name):
+        for mechanism in self.mechanisms.values():
+            mechanism.at_failpoint(self.world.acting, name)
 
     def close(self):
         """End the nodes' tasks, and delete their files."""

@@ -26,8 +26,12 @@ from raftwire.errors import Code
 from raftwire.limits import PEER_FRAME_BYTES_MAX
 from raftwire.peer import PeerFrame
 from tests.harness.checkers import has_majority
+from tests.harness.disk import KEEP_ALL
+from tests.simulation.combined.failpoints import FAILPOINTS, Interruption
+from tests.simulation.combined.hosts import REBOOT_MS, cut_power
 from tests.simulation.combined.mechanism import Mechanism
 from tests.simulation.engine.events import CALL
+from tests.simulation.operating.commands import ask
 
 _DUE_MS = 5000.0
 _REPORTS_MS = 2000.0
@@ -167,6 +171,8 @@ class Containment:
 class WrongMembers(Mechanism):
     """A minority applies something wrong, once or from then on, and the operator repairs it."""
 
+    _trap = None  # A node, and the failpoint at which its repair is interrupted.
+
     def is_in_force(self):
         return any(node.wrong_since() for node in self.running())
 
@@ -220,10 +226,32 @@ class WrongMembers(Mechanism):
         if not world.has_gone_wrong:
             return
         run.wait(_DUE_MS + 2000.0)
+        outvoted = [node for node in self.running() if node.consensus.cluster.outvoted_at]
+        if outvoted and self.rng.random() < 0.4:
+            self._interrupt_repair(self.rng.choice(outvoted))
         members = [world.nodes[i] for i in run.responsive(world.checker.conf.members())]
         for node in members:
             if node.wrong_since():
                 self._follow_advice(node, members)
+
+    def _interrupt_repair(self, node):
+        """Let a member die in its repair, and start it again: the advice must still help."""
+        run = self.run
+        self._trap = node, self.rng.choice(list(FAILPOINTS))
+        run.tell(f"repair {node.id}")
+        answer = ask(self.world, node.id, 30.0, repair={})
+        run.wait(30_500.0, lambda: answer.has_come() or not node.up)
+        self._trap = None
+        if not node.up:
+            run.wait(REBOOT_MS + 1.0)
+            run.revive(node.id)
+        run.wait(_DUE_MS + 2000.0)
+
+    def at_failpoint(self, node, name):
+        if (node, name) == self._trap:
+            keep = self.rng.choice((KEEP_ALL, 0, 1, 2))
+            self.run.tell(f"power cut at {node.id} at {name}")
+            raise Interruption(node, name, partial(cut_power, self.run, node, keep))
 
     def _follow_advice(self, node, members):
         run = self.run

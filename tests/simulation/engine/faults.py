@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
     from tests.simulation.engine.run import Run
 
 
-_FLUSHING: Final = (
+FLUSHING: Final = (
     "before_write",
     "after_write",
     "sent",
@@ -25,10 +26,12 @@ _FLUSHING: Final = (
     "flushed",
     "flush_ended",
 )
+"""The crash points of the daemon around a write."""
+_STAGING: Final = ("staging", "staged")
 POINTS: Final = {
     "simple": ("sent", "written", "flushed", "sent_after", "applied"),
     "append": ("sent", "written", "flushed", "sent_after", "light_sent", "applied"),
-    "engine": (*_FLUSHING, "staging", "staged"),
+    "engine": (*FLUSHING, *_STAGING),
 }
 """The crash points of a node, by the kind of the node."""
 
@@ -42,6 +45,7 @@ class Faults:
         self.rng = run.rng
         self.settings = run.settings
         self.next_spare = self.settings.voters + self.settings.learners + 1
+        self._aim = random.Random(f"staging {run.seed}")
 
     def schedule(self, fault: str) -> None:
         """Schedule the next fault of this kind."""
@@ -97,6 +101,14 @@ class Faults:
                 points, place = self.rng.randrange(1, 4), self.rng.choice(POINTS[node.kind])
             self.world.arm_crash(node.id, points, keep, harsh, place)
             self._restart_if_down_later(node.id, patience=4.0 if place else 1.0)
+
+    def aim_at_staging(self, node: SimNode) -> None:
+        """Perhaps crash a node in its next step of staging, which is too short for chance."""
+        settings = self.settings
+        wanted = settings.faults.keys() & {"crash", "crash_at_point"} and not settings.crash_place
+        if wanted and not self.run.without_faults and self._aim.random() < 0.4:
+            self.world.arm_crash(node.id, 1, *self._keep(node), self._aim.choice(_STAGING))
+            self._restart_if_down_later(node.id)
 
     def _restart_if_down_later(self, node_id: int, patience: float = 1.0) -> None:
         def start() -> None:

@@ -247,6 +247,8 @@ class Run:
                 delay = delay * 10 + 20.0
             self.at(0.01 if self.without_faults else delay, FLUSH, node.id, node.incarnation)
         for node, what in _drain(world.work):
+            if what == "stage_step":
+                self.faults.aim_at_staging(node)
             self._operate_later(self.between((0.1, 3.0)), node, what)
         for node, to, data in _drain(world.frames):
             self._send_frame(node.id, to, data)
