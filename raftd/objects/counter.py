@@ -10,7 +10,10 @@ from raftd.objects.representation import represent
 from raftd.objects.state.access import get_attribute
 from raftd.objects.state.base import built_in
 
-N = TypeVar("N", bound=float, default=int)
+if TYPE_CHECKING:
+    N = TypeVar("N", bound=float, default=int)
+else:  # A default would forbid a program's own parameter after this one.
+    N = TypeVar("N")
 
 
 @built_in

@@ -24,7 +24,10 @@ from raftd.objects.state.base import ItemTable, built_in
 from raftd.objects.state.lazy import as_list
 from raftd.objects.state.views import Items
 
-V = TypeVar("V", default=Any)
+if TYPE_CHECKING:
+    V = TypeVar("V", default=Any)
+else:  # A default would forbid a program's own parameter after this one.
+    V = TypeVar("V")
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine

@@ -11,7 +11,7 @@ import math
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 
 from raftd.objects.calling.delivery import Delivery as Delivery
 from raftd.objects.calling.local import place_of
@@ -33,7 +33,10 @@ from raftd.objects.state.base import ItemTable, Place, Scope, built_in
 from raftd.objects.state.link import IDLE_SECONDS, Pause, Procedure, Read
 from raftwire.errors import AdminError, Outcome
 
-T = TypeVar("T", default=Any)
+if TYPE_CHECKING:
+    T = TypeVar("T", default=Any)
+else:  # A default would forbid a program's own parameter after this one.
+    T = TypeVar("T")
 
 ACK_TIMEOUT: Final = 30.0
 """Seconds after which an item that was not acknowledged is delivered again, by default."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import Container, Iterable, Iterator, MutableSet, Set as AbstractSet
 from itertools import islice
-from typing import Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from raftd.objects.calling.methods import Marker, call_and_wait, iterate, listing, readonly
 from raftd.objects.format import classes
@@ -18,7 +18,10 @@ from raftd.objects.object import Replicated
 from raftd.objects.representation import ITEMS_SHOWN, listed, represent
 from raftd.objects.state.base import ItemTable, built_in
 
-T = TypeVar("T", default=Any)
+if TYPE_CHECKING:
+    T = TypeVar("T", default=Any)
+else:  # A default would forbid a program's own parameter after this one.
+    T = TypeVar("T")
 
 
 @built_in

@@ -1,8 +1,11 @@
 """The result of `ReplicatedQueue.take`."""
 
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
-T = TypeVar("T", default=Any)
+if TYPE_CHECKING:
+    T = TypeVar("T", default=Any)
+else:  # A default would forbid a program's own parameter after this one.
+    T = TypeVar("T")
 
 
 class Delivery(NamedTuple, Generic[T]):
