@@ -3,11 +3,13 @@
 import contextlib
 import functools
 import logging
+from pathlib import Path
 
 import pytest
 
 import raftd
 import raftd.testing
+from raftd.objects.format.calls import outcome
 
 
 class Cart(raftd.Replicated):
@@ -149,3 +151,35 @@ def test_a_proxy_computes_a_cached_property_again():
 def test_marking_a_caching_descriptor_is_refused_with_advice():
     with pytest.raises(TypeError, match="mark a method that calls it"):
         raftd.readonly(functools.cache(Cart.memo))
+
+
+def folder_user(decorator, name):
+    """Return a class with a path that a replicated method computes through a property."""
+
+    class Files(raftd.Replicated):
+        vars()[name] = decorator(lambda self: {"main": Path("/srv")})
+
+        @raftd.replicated
+        def where(self):
+            return str(getattr(self, name)["main"])
+
+        @raftd.replicated
+        def move(self):
+            setattr(self, name, {"main": Path("/mnt")})
+
+    return Files
+
+
+@pytest.mark.parametrize("name", ["folders", "_folders"])
+def test_the_advice_on_a_cached_value_that_cannot_be_stored_works(member, name):
+    one = member(folder_user(functools.cached_property, name), 4)
+    with pytest.raises(TypeError, match=r"PosixPath.*make it a plain property$"):
+        outcome(one.apply(one.command("where")).result)
+    assert one.restarted(folder_user(property, name)).call("where") == "/srv"
+
+
+@pytest.mark.parametrize(("version", "method"), [(3, "where"), (4, "move")])
+def test_an_earlier_cluster_version_and_an_assignment_lack_that_advice(member, version, method):
+    one = member(folder_user(functools.cached_property, "_folders"), version)
+    with pytest.raises(TypeError, match=r"change it only through a callback$"):
+        outcome(one.apply(one.command(method)).result)
