@@ -231,7 +231,8 @@ class WrongMembers(Mechanism):
             self._interrupt_repair(self.rng.choice(outvoted))
         members = [world.nodes[i] for i in run.responsive(world.checker.conf.members())]
         for node in members:
-            if node.wrong_since():
+            # One that has got the right state may still be outvoted, as after a crash.
+            if node.wrong_since() or node.consensus.cluster.outvoted_at:
                 self._follow_advice(node, members)
 
     def _interrupt_repair(self, node):
@@ -255,7 +256,7 @@ class WrongMembers(Mechanism):
 
     def _follow_advice(self, node, members):
         run = self.run
-        due = node.id in run.containment.due
+        due = node.id in run.containment.due or not node.wrong_since()
         sound = [other for other in members if not other.wrong_since()]
         reasons = node.health().reasons
         if sound and not {"outvoted", "data_differs"} & {reason.cause for reason in reasons}:
