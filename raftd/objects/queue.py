@@ -77,7 +77,8 @@ class ReplicatedQueue(Replicated, Generic[T], Sequence[T]):
     # By receipt: the consumer's timeout in seconds, and how often it was set.
     _timers: dict[str, list[Any]] = ItemTable(DICT, timed=True)  # type: ignore[assignment]
 
-    def __init__(self, items: Iterable[T] = ()) -> None:
+    # Without tuple[()], pyright would infer from the default that no item fits.
+    def __init__(self, items: Iterable[T] | tuple[()] = ()) -> None:
         self.items = list(items)
         self._taken, self._timers = {}, {}
 

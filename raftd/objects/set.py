@@ -38,7 +38,8 @@ class ReplicatedSet(Replicated, Generic[T], MutableSet[T]):
     # The key of an item is its JSON text.
     items: dict[str, Any] = ItemTable(DICT)  # type: ignore[assignment]
 
-    def __init__(self, items: Iterable[T] = ()) -> None:
+    # Without tuple[()], pyright would infer from the default that no item fits.
+    def __init__(self, items: Iterable[T] | tuple[()] = ()) -> None:
         self.items = dict(_pairs(items))
 
     @Marker(cluster_version=ROWS_VERSION, tuples=True)

@@ -80,6 +80,14 @@ async def nodes(node: raftd.Node, blocking: raftd.BlockingNode, shared: raftd.Sh
     raftd.Node(1, data_dir="d", election_timout=1)  # wrong
     raftd.SharedNode(1, data_dir="d", fsync="never")  # wrong
     raftd.BlockingNode(1, {"1": "a:1"}, data_dir="d")  # wrong
+
+def collections_without_a_type() -> None:
+    raftd.ReplicatedQueue().put(1)
+    raftd.ReplicatedSet().add(1)
+    raftd.ReplicatedDict().set("k", 1)
+    raftd.ReplicatedCounter().add(1)
+    raftd.ReplicatedQueue([1]).put("text")  # wrong
+    raftd.ReplicatedSet([1]).add("text")  # wrong
 """
 
 
