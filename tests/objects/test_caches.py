@@ -153,33 +153,30 @@ def test_marking_a_caching_descriptor_is_refused_with_advice():
         raftd.readonly(functools.cache(Cart.memo))
 
 
-def folder_user(decorator, name):
-    """Return a class with a path that a replicated method computes through a property."""
+class Files(raftd.Replicated):
+    @functools.cached_property
+    def _folder(self):
+        return Path("/srv")
 
-    class Files(raftd.Replicated):
-        vars()[name] = decorator(lambda self: {"main": Path("/srv")})
-
-        @raftd.replicated
-        def where(self):
-            return str(getattr(self, name)["main"])
-
-        @raftd.replicated
-        def move(self):
-            setattr(self, name, {"main": Path("/mnt")})
-
-    return Files
+    @raftd.replicated
+    def where(self):
+        return str(self._folder)
 
 
-@pytest.mark.parametrize("name", ["folders", "_folders"])
-def test_the_advice_on_a_cached_value_that_cannot_be_stored_works(member, name):
-    one = member(folder_user(functools.cached_property, name), 4)
-    with pytest.raises(TypeError, match=r"PosixPath.*make it a plain property$"):
+class MendedFiles(Files):
+    def __init__(self):
+        self._folder = Path("/srv")
+
+
+@pytest.mark.parametrize(
+    ("version", "advice"),
+    [
+        (3, "keep it in a private attribute"),  # The released text is part of the result.
+        (4, "assign it to a private attribute in __init__"),
+    ],
+)
+def test_the_refusal_of_a_cached_path_names_the_remedy(member, version, advice):
+    one = member(Files, version)
+    with pytest.raises(TypeError, match=f"PosixPath.* process, {advice}, and let methods"):
         outcome(one.apply(one.command("where")).result)
-    assert one.restarted(folder_user(property, name)).call("where") == "/srv"
-
-
-@pytest.mark.parametrize(("version", "method"), [(3, "where"), (4, "move")])
-def test_an_earlier_cluster_version_and_an_assignment_lack_that_advice(member, version, method):
-    one = member(folder_user(functools.cached_property, "_folders"), version)
-    with pytest.raises(TypeError, match=r"change it only through a callback$"):
-        outcome(one.apply(one.command(method)).result)
+    assert one.restarted(MendedFiles).call("where") == "/srv"

@@ -33,6 +33,7 @@ from raftd.objects.format.instances import Stored
 from raftd.objects.format.nesting import parse_without_stack
 from raftd.objects.format.notes import CARRIED, EXACT, NAMES, VERSION
 from raftd.objects.format.placeholders import Unknown
+from raftd.objects.format.remedies import remedy_for
 from raftd.objects.format.schemas import FLAG, OPEN_MODEL, RECORDS, Schema, has_class
 from raftd.objects.format.sets import OrderedFrozenSet, OrderedSet, in_order
 
@@ -324,19 +325,7 @@ class _Encoder:
             if isinstance(value, base):
                 self._report_conversion(value, base)
                 return value
-        name = type(value).__name__
-        # The texts are part of results, so those without typed values stay as 0.2.0 has them.
-        if hasattr(value, "_raftd_marker") and self._typed:
-            advice = "a replicated object must be directly in an attribute"
-        elif self._typed:
-            advice = (
-                "declare its class with raftd.storable; if it belongs to this process, keep it in"
-                " a private attribute, and let methods change it only through a callback"
-            )
-        elif isinstance(value, (set, frozenset)):
-            advice = "use a list, or make a raftd.ReplicatedSet an attribute"
-        else:
-            advice = "use dict, list, str, int, float, bool and None"
+        name, advice = type(value).__name__, remedy_for(value, typed=self._typed)
         raise Unstorable(
             f"{self._where} holds a value of type {name}, which cannot be stored; {advice}"
         )

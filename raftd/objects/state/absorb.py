@@ -21,7 +21,7 @@ from raftd.objects.state.base import (
     class_at,
     layout,
 )
-from raftd.objects.state.caches import is_cached, is_early, left_by_reads
+from raftd.objects.state.caches import is_early, left_by_reads
 from raftd.objects.state.private import Fingerprint, belongs_to_process
 from raftd.objects.state.state import State
 from raftd.objects.state.transaction import ObjectTransaction
@@ -210,16 +210,7 @@ class _Collector:
         if self._state.unstored and self._transaction.is_provisional(at):
             scope = instance._raftd
             before = None if isinstance(scope, Scope) and name in scope.assigned else before
-        try:
-            row = encode_row(value, self._transaction.where(at), before, self._state.string_keys)
-        except Unstorable as error:
-            # The text is part of the result, so earlier cluster versions keep theirs.
-            if not (applying.features.ignores_caches and _is_computed(instance, name)):
-                raise
-            raise Unstorable(
-                f"{error}. This cached property is stored because a replicated method has computed"
-                " it; make it a plain property"
-            ) from error.__cause__
+        row = encode_row(value, self._transaction.where(at), before, self._state.string_keys)
         if row != before:
             self.found.append(_Attribute(path, name, row))
 
@@ -375,12 +366,6 @@ def _comparable(attributes: list[_Attribute]) -> list[shapes.Initial]:
 
 def _state_of(instance: Stateful) -> State | None:
     return instance._raftd.state if isinstance(instance._raftd, Place) else None
-
-
-def _is_computed(instance: Stateful, name: str) -> bool:
-    """Return whether an attribute is a cached property that the call has not assigned."""
-    scope = instance._raftd
-    return isinstance(scope, Scope) and is_cached(instance, name) and name not in scope.assigned
 
 
 def _has_another_owner(instance: Stateful, own: tuple[State | None, ...]) -> bool:
