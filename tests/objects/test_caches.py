@@ -180,3 +180,37 @@ def test_the_refusal_of_a_cached_path_names_the_remedy(member, version, advice):
     with pytest.raises(TypeError, match=f"PosixPath.* process, {advice}, and let methods"):
         outcome(one.apply(one.command("where")).result)
     assert one.restarted(MendedFiles).call("where") == "/srv"
+
+
+def with_tenant(decorator):
+    class Tenant(raftd.Replicated):
+        def __init__(self, name):
+            self.name = name
+
+        @decorator
+        def _folder(self):
+            return Path("/srv") / self.name
+
+    class Host(raftd.Replicated):
+        def __init__(self):
+            self.tenant = Tenant("first")
+
+        @raftd.replicated
+        def replace(self, name):
+            self.tenant = Tenant(name)
+
+        @raftd.replicated
+        def where(self):
+            return str(self.tenant._folder)
+
+    return Host
+
+
+def test_the_refusal_of_a_path_that_follows_from_stored_data_names_the_remedy(member):
+    one = member(with_tenant(functools.cached_property), 4)
+    one.call("replace", "second")
+    with pytest.raises(TypeError, match="if it follows from stored data, compute it at each use"):
+        outcome(one.apply(one.command("where")).result)
+    assert one.restarted(with_tenant(property)).call("where") == "/srv/second"
+    one.call("replace", "third")
+    assert one.call("where") == "/srv/third"

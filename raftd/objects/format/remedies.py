@@ -14,13 +14,14 @@ def remedy_for(value: object, *, typed: bool) -> str:
         return "use dict, list, str, int, float, bool and None"
     if hasattr(value, "_raftd_marker"):
         return "a replicated object must be directly in an attribute"
+    if not applying.features.ignores_caches:
+        return (
+            "declare its class with raftd.storable; if it belongs to this process, keep it in a"
+            " private attribute, and let methods change it only through a callback"
+        )
     # Not every private attribute helps: a method that fills a cached property changes it.
-    place = (
-        "assign it to a private attribute in __init__"
-        if applying.features.ignores_caches
-        else "keep it in a private attribute"
-    )
     return (
-        f"declare its class with raftd.storable; if it belongs to this process, {place}, and let"
-        " methods change it only through a callback"
+        "declare its class with raftd.storable; if it follows from stored data, compute it at each"
+        " use; if it belongs to this process, assign it to a private attribute in __init__, and"
+        " let methods change it only through a callback"
     )
