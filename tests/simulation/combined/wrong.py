@@ -226,14 +226,19 @@ class WrongMembers(Mechanism):
         if not world.has_gone_wrong:
             return
         run.wait(_DUE_MS + 2000.0)
-        outvoted = [node for node in self.running() if node.consensus.cluster.outvoted_at]
+        outvoted = [node for node in self._members() if node.consensus.cluster.outvoted_at]
         if outvoted and self.rng.random() < 0.4:
             self._interrupt_repair(self.rng.choice(outvoted))
-        members = [world.nodes[i] for i in run.responsive(world.checker.conf.members())]
+        members = self._members()
         for node in members:
             # One that has got the right state may still be outvoted, as after a crash.
             if node.wrong_since() or node.consensus.cluster.outvoted_at:
                 self._follow_advice(node, members)
+
+    def _members(self):
+        """Return the members that run. A removed node cannot be repaired."""
+        world = self.world
+        return [world.nodes[i] for i in self.run.responsive(world.checker.conf.members())]
 
     def _interrupt_repair(self, node):
         """Let a member die in its repair, and start it again: the advice must still help."""
