@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from tests.harness.folders import disk_folder
+
 TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 _PR_SET_PDEATHSIG: Final = 1
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
@@ -65,24 +67,6 @@ def scratch(parent: str | None = None) -> Iterator[Path]:
     finally:
         shutil.rmtree(folder, ignore_errors=True)
         signal.signal(signal.SIGTERM, before)
-
-
-def disk_folder() -> str:
-    """Return a folder for temporary files that lies on a disk, not in memory."""
-    for folder in ("/tmp", "/var/tmp"):
-        if _file_system(folder) not in ("tmpfs", "ramfs"):
-            return folder
-    return "/tmp"
-
-
-def _file_system(folder: str) -> str:
-    best, kind = "", ""
-    for line in Path("/proc/mounts").read_text(encoding="utf-8").splitlines():
-        _, mount, name, *_ = line.split()
-        inside = folder == mount or folder.startswith(mount.rstrip("/") + "/")
-        if inside and len(mount) >= len(best):
-            best, kind = mount, name
-    return kind
 
 
 def _interrupt(number: int, frame: object) -> None:

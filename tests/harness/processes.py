@@ -28,6 +28,7 @@ from raftwire import AdminError, Client
 from raftwire.errors import Outcome
 from raftwire.proto.admin_pb2 import LogEntry, StatusReply
 from tests.harness import forking
+from tests.harness.folders import disk_folder, fast_folder
 
 DEADLINE = 30.0
 """How long tests wait for a condition, in seconds. Only failing tests wait so long."""
@@ -87,14 +88,6 @@ def environment() -> dict[str, str]:
     clean.pop("PYTHONDONTWRITEBYTECODE", None)
     clean["PYTHONPYCACHEPREFIX"] = str(Path(sys.prefix, "pycache"))
     return clean
-
-
-def _scratch() -> str:
-    """Return the folder for data: in memory if there is enough space."""
-    memory = "/dev/shm"
-    if os.access(memory, os.W_OK) and shutil.disk_usage(memory).free > 4 * 2**30:
-        return memory
-    return "/tmp"
 
 
 @dataclass
@@ -252,10 +245,13 @@ class Cluster:
     Args:
         size: The number of initial voters; their ids are 1 to ``size``.
         options: Further arguments of every raftd.
+        on_disk: Keep the folder out of memory. A memory limit counts the files that a node writes
+            to a tmpfs, and the kernel cannot drop their pages.
     """
 
-    def __init__(self, size: int = 3, *options: str) -> None:
-        self.folder = Path(tempfile.mkdtemp(prefix="raftd-", dir=_scratch()))
+    def __init__(self, size: int = 3, *options: str, on_disk: bool = False) -> None:
+        parent = disk_folder() if on_disk else fast_folder()
+        self.folder = Path(tempfile.mkdtemp(prefix="raftd-", dir=parent))
         self.options = list(options)
         self.nodes: dict[int, Node] = {}
         first = [self._new(node_id) for node_id in range(1, size + 1)]

@@ -38,6 +38,8 @@ class Fault(ABC):
     """The word by which it is chosen on the command line."""
     alone: ClassVar[bool] = False
     """Whether it is never combined with another."""
+    needs_disk: ClassVar[bool] = False
+    """Whether the nodes' data must not be on a tmpfs."""
 
     def __init__(self, scene: Scene, rng: random.Random, progress: Progress) -> None:
         self.scene = scene

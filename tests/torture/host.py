@@ -109,6 +109,7 @@ class LittleMemory(_OfHost):
     """The node has 256 MB, and clients ask for more than that in answers that they do not read."""
 
     name = "a memory limit"
+    needs_disk = True
 
     def begin(self):
         self.choose()

@@ -124,9 +124,9 @@ class PowerScene(Scene):
 
     where = "power"
 
-    def __init__(self, size: int, rng: random.Random, *options: str) -> None:
+    def __init__(self, size: int, rng: random.Random, *options: str, on_disk: bool = False) -> None:
         self.disks: dict[int, ForgetfulDisk] = {}
-        super().__init__(size, rng, *options)
+        super().__init__(size, rng, *options, on_disk=on_disk)
 
     def _new(self, node_id: int) -> Node:
         node = super()._new(node_id)

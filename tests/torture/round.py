@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from threading import Event
 from typing import Final
@@ -94,7 +95,10 @@ class Round:
             AssertionError: The group did not recover in time.
         """
         self._say(f"seed {self.seed}: {self.size} nodes, {' '.join(self.options)}")
-        scene = self.make(self.size, random.Random(f"scene {self.seed}"), *self.options)
+        make = self.make
+        if any(kind.needs_disk for kind in self.kinds):
+            make = partial(make, on_disk=True)
+        scene = make(self.size, random.Random(f"scene {self.seed}"), *self.options)
         scene.grpc = self.grpc
         with scene:
             try:

@@ -106,6 +106,7 @@ class Scene(Cluster):
         size: How many first voters.
         rng: Chooses victims.
         options: Further arguments of every raftd.
+        on_disk: Keep the folder out of memory.
     """
 
     where = "loopback"
@@ -115,7 +116,7 @@ class Scene(Cluster):
     true_clocks = True
     """Whether the nodes' wall clocks are this machine's."""
 
-    def __init__(self, size: int, rng: random.Random, *options: str) -> None:
+    def __init__(self, size: int, rng: random.Random, *options: str, on_disk: bool = False) -> None:
         self.rng = rng
         self._visits = itertools.count()
         self.network = self.open_network()
@@ -129,7 +130,7 @@ class Scene(Cluster):
         """The highest id there ever was: none may return."""
         self.read_log: Callable[[], None] = lambda: None
         """Has the log read by whoever keeps all of it, before it is cut."""
-        super().__init__(size, "--state-machine", "kv", *options)
+        super().__init__(size, "--state-machine", "kv", *options, on_disk=on_disk)
         for node in self.all():
             node.arguments += ["--listen", node.listen]
 

@@ -307,7 +307,10 @@ def kinds() -> list[type[Fault]]:
         kind
         for kind in KINDS
         # A node has one name there.
-        if getattr(kind, "mode", "") not in proxied and kind not in (CrashMoving, Move)
+        if getattr(kind, "mode", "") not in proxied
+        and kind not in (CrashMoving, Move)
+        # Its disk is a tmpfs.
+        and not kind.needs_disk
     ]
     return [*plain, Loss, Resets, Narrow, Reshape, *disks.kinds()]
 

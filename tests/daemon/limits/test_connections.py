@@ -154,9 +154,10 @@ def with_memory(megabytes):
     if reason := cgroup.missing():
         pytest.skip(reason)
     port = free_port()
+    options = f"--client-listen=127.0.0.1:{port}", "--insecure-clients"
     with (
         contextlib.closing(cgroup.MemoryGroup(megabytes)) as group,
-        Cluster(1, f"--client-listen=127.0.0.1:{port}", "--insecure-clients") as cluster,
+        Cluster(1, *options, on_disk=True) as cluster,
     ):
         cluster[1].prefix = group.prefix()
         cluster.start()
@@ -189,6 +190,17 @@ def test_a_large_value_for_many_watchers_is_not_in_memory_for_all_of_them_at_onc
             sizes = set(pool.map(lambda watch: len(watch.read(1_333_333)), watches))
         assert sizes == {1_333_333}
         assert node.status() is not None
+
+
+@pytest.mark.long
+def test_the_data_and_its_snapshot_may_each_exceed_the_memory_limit():
+    with with_memory(256) as (node, _), node.client(DEADLINE) as client:
+        for number in range(300):
+            client.kv.put(f"large/{number}", os.urandom(1_000_000))
+        client.snapshot_create()
+        sizes = [path.stat().st_size for path in (node.data_dir / "snapshots").iterdir()]
+        assert max(sizes) > 256 * 2**20
+        assert len(client.kv.get("large/0").value) == 1_000_000
 
 
 EMBEDDED = """

@@ -49,8 +49,8 @@ class EmbeddedScene(Scene):
     program = Program
     modules = ("bank", "shop")
 
-    def __init__(self, *arguments):
-        super().__init__(*arguments)
+    def __init__(self, *arguments, on_disk=False):
+        super().__init__(*arguments, on_disk=on_disk)
         self.history = History(self.folder)
 
     def _new(self, node_id):
