@@ -171,14 +171,23 @@ class MendedFiles(Files):
 @pytest.mark.parametrize(
     ("version", "advice"),
     [
-        (3, "keep it in a private attribute"),  # The released text is part of the result.
-        (4, "assign it to a private attribute in __init__"),
+        # The released text is part of the result.
+        (3, "if it belongs to this process, keep it in a private attribute"),
+        (
+            4,
+            "if it follows from stored data, compute it at each use; if it belongs to this"
+            " process, assign it to a private attribute in __init__",
+        ),
     ],
 )
 def test_the_refusal_of_a_cached_path_names_the_remedy(member, version, advice):
     one = member(Files, version)
-    with pytest.raises(TypeError, match=f"PosixPath.* process, {advice}, and let methods"):
+    with pytest.raises(TypeError, match="PosixPath") as refusal:
         outcome(one.apply(one.command("where")).result)
+    assert str(refusal.value).endswith(
+        f"declare its class with raftd.storable; {advice}, and let methods change it only through"
+        " a callback"
+    )
     assert one.restarted(MendedFiles).call("where") == "/srv"
 
 
