@@ -297,10 +297,7 @@ class Http2Server(PacedProtocol):
     def _write(self) -> None:
         session = self.session
         if self._writable:
-            data = session.data_to_send(_WRITE_BYTES)
-            self._more_to_write = len(data) == _WRITE_BYTES
-            if data:
-                self._transport.write(data)
+            self._write_frames()
             self._handle_events()
             if self.closed:
                 return
@@ -318,6 +315,19 @@ class Http2Server(PacedProtocol):
                 if session.queued_body_size(stream_id) <= QUEUED_BYTES_MAX:
                     self.full.pop(stream_id).resume()
         self._set_deadline()
+
+    def _write_frames(self) -> None:
+        written = 0
+        while True:
+            data = self.session.data_to_send(_WRITE_BYTES)
+            self._more_to_write = len(data) == _WRITE_BYTES
+            if data:
+                self._transport.write(data)
+            if not (self._more_to_write and self._writable) or self._transport.is_closing():
+                return
+            written += len(data)
+            if not self.connection.writes_on(written):
+                return
 
     # --- the end ------------------------------------------------------------------------------
 

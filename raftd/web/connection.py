@@ -29,6 +29,9 @@ _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0"
 _NOTICE_SECONDS: Final = 0.1
 """Time in which the notice to an idle client leaves, before its connection is aborted."""
 
+_STEP_BYTES_MAX: Final = 8 * MIB
+"""The most that one connection writes in a step, while answers pile up."""
+
 _RECENT_SECONDS: Final = 1.0
 """A client may not have read an answer that is younger than this."""
 _LINGER_POLL_SECONDS: Final = 0.01
@@ -281,6 +284,14 @@ class Connection(asyncio.Protocol):
             pool.held += size
             if pool.held > self.limits.held_bytes:
                 pool.free_memory()
+
+    def writes_on(self, written: int) -> bool:
+        """Return whether to go on writing in a step that has written so many bytes.
+
+        Answers can be made faster than short steps write them. They would pile up, and clients
+        that read as fast as they can would be closed as the slowest.
+        """
+        return written < _STEP_BYTES_MAX and self._pool.held > self.limits.held_bytes // 4
 
     def mark_busy(self) -> None:
         """Note that the client waits for the server, and so has no deadline."""

@@ -436,18 +436,21 @@ class Http1(asyncio.Protocol):
     async def _write(self, head: bytes, body: bytes | bytearray, end: bytes = b"") -> None:
         """Write as fast as the client reads; abort the connection if it does not."""
         self._connection.hold(len(body))
+        in_step = 0
         for at in range(0, len(body) or 1, _WRITE_BYTES):
             if self._transport.is_closing():
                 raise asyncio.CancelledError
             last = at + _WRITE_BYTES >= len(body)
             self._transport.write(head + body[at : at + _WRITE_BYTES] + (end if last else b""))
-            head = b""
+            head, in_step = b"", in_step + _WRITE_BYTES
             if not self._writable:
                 self._connection.abort_after(self._limits.write)
                 await self._resumed_writing.wait()
                 self._connection.mark_busy()
-            elif not last:
+                in_step = 0
+            elif not (last or self._connection.writes_on(in_step)):
                 await asyncio.sleep(0)
+                in_step = 0
         self._connection.hold(-len(body))
 
     def _send_refusal(self) -> None:

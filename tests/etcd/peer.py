@@ -10,7 +10,7 @@ from h2.connection import H2Connection
 from hyperframe.frame import GoAwayFrame
 
 PUT, RANGE, WATCH = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"
-ANY_STREAM = 2**31 - 1
+ANY_STREAM = WINDOW_MAX = 2**31 - 1
 
 
 def framed(message, compressed=0):

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import dataclasses
 import gzip
 import json
 import signal
@@ -13,8 +12,7 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 from hyperframe.frame import ContinuationFrame, GoAwayFrame, HeadersFrame
 
-from raftctl.ports import free_port
-from raftd.etcd import http2, port as client_port
+from raftd.etcd import http2
 from raftd.etcd.http2 import (
     HEADER_BYTES_MAX,
     HEADER_BYTES_READ_MAX,
@@ -23,13 +21,11 @@ from raftd.etcd.http2 import (
     WINDOW_BYTES,
 )
 from raftd.etcd.proto import etcd_pb2 as pb
-from raftd.telemetry.logger import new_log
-from tests.etcd.in_process import node_in_this_loop
-from tests.etcd.peer import ANY_STREAM, PUT, RANGE, WATCH, Peer, framed
-from tests.etcd.servers import Port, b64, running_raftd
+from tests.etcd.own_port import listening, with_limits
+from tests.etcd.peer import ANY_STREAM, PUT, RANGE, WATCH, WINDOW_MAX, Peer, framed
+from tests.etcd.servers import b64, running_raftd
 
 A_PUT = framed(pb.PutRequest(key=b"k"))
-WINDOW_MAX = 2**31 - 1
 
 
 @pytest.fixture(scope="module")
@@ -304,26 +300,6 @@ def test_a_client_that_reads_no_responses_has_to_stop_sending(peer):
     peer.h2.increment_flow_control_window(WINDOW_MAX - 65_535)
     peer.h2.increment_flow_control_window(WINDOW_MAX, stream)
     assert peer.until(events.WindowUpdated).stream_id == stream
-
-
-@contextlib.asynccontextmanager
-async def listening(folder, **options):
-    async with node_in_this_loop(folder, **options) as node:
-        server = client_port.etcd_server(node.backend.service, new_log())
-        with contextlib.closing(server):
-            await server.listen((port := Port(free_port())).address)
-            yield server, port
-
-
-def with_limits(folder, monkeypatch, client, max_clients=100, **limits):
-    """Run a blocking client against a port with other limits."""
-    monkeypatch.setattr(client_port, "LIMITS", dataclasses.replace(client_port.LIMITS, **limits))
-
-    async def run():
-        async with listening(folder, max_clients=max_clients) as (_, port):
-            await asyncio.to_thread(client, port)
-
-    asyncio.run(run())
 
 
 @pytest.mark.parametrize("holds", ["requests", "responses"])

@@ -99,6 +99,9 @@ class _Wire:
         if self.held < 0:
             raise Finding("more memory was released than held")
 
+    def writes_on(self, written):
+        return self.held > written  # So that both answers occur.
+
     def close(self):
         self.closed = True
 

@@ -1,0 +1,109 @@
+"""Many large answers at once: the port closes no client whose socket takes them."""
+
+import contextlib
+import http.client
+import json
+from pathlib import Path
+
+import pytest
+from h2 import events
+from h2.settings import SettingCodes
+
+from raftd.etcd.proto import etcd_pb2 as pb
+from raftwire.limits import MIB
+from tests.etcd.own_port import with_limits
+from tests.etcd.peer import RANGE, WATCH, WINDOW_MAX, Peer, framed
+from tests.etcd.servers import b64
+
+CLIENTS, VALUE = 60, bytes(1_000_000)
+SEND_BUFFERS = Path("/proc/sys/net/ipv4/tcp_wmem")
+
+# With such buffers it does not matter when a client reads.
+pytestmark = pytest.mark.skipif(
+    not SEND_BUFFERS.exists() or int(SEND_BUFFERS.read_text().split()[2]) < 4 * MIB,
+    reason="the kernel's buffers cannot take a whole answer",
+)
+
+
+def put(port):
+    port.post("kv/put", {"key": b64("k"), "value": b64(VALUE)})
+
+
+def connect(stack, port):
+    connection = http.client.HTTPConnection("127.0.0.1", port.number, timeout=60)
+    return stack.enter_context(contextlib.closing(connection))
+
+
+def json_watches(stack, port):
+    watches = []
+    for _ in range(CLIENTS):
+        connection = connect(stack, port)
+        connection.request("POST", "/v3/watch", json.dumps({"create_request": {"key": b64("k")}}))
+        watches.append(stack.enter_context(connection.getresponse()))
+        assert b"created" in watches[-1].readline()
+    put(port)
+    for watch in watches:
+        assert json.loads(watch.readline())["result"]["events"][0]["kv"]["value"] == b64(VALUE)
+
+
+def json_ranges(stack, port):
+    put(port)
+    connections = [connect(stack, port) for _ in range(CLIENTS)]
+    for connection in connections:
+        connection.request("POST", "/v3/kv/range", json.dumps({"key": b64("k")}))
+    for connection in connections:
+        assert json.load(connection.getresponse())["kvs"][0]["value"] == b64(VALUE)
+
+
+def peer_with_open_windows(stack, port):
+    peer = stack.enter_context(contextlib.closing(Peer(port)))
+    peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_MAX})
+    peer.h2.increment_flow_control_window(WINDOW_MAX - 65_535)
+    peer.until(events.SettingsAcknowledged)
+    return peer
+
+
+def next_message(peer, kind):
+    data = bytearray()
+    while len(data) < 5 + int.from_bytes(data[1:5]):
+        data += peer.until(events.DataReceived).data
+    return kind.FromString(bytes(data[5:]))
+
+
+def grpc_watches(stack, port):
+    peers = [peer_with_open_windows(stack, port) for _ in range(CLIENTS)]
+    for peer in peers:
+        peer.h2.send_data(peer.open(WATCH), framed(pb.WatchRequest(create_request={"key": b"k"})))
+        assert next_message(peer, pb.WatchResponse).created
+    put(port)
+    for peer in peers:
+        assert next_message(peer, pb.WatchResponse).events[0].kv.value == VALUE
+
+
+def grpc_ranges(stack, port):
+    put(port)
+    peers = [peer_with_open_windows(stack, port) for _ in range(CLIENTS)]
+    for peer in peers:
+        peer.open(RANGE, framed(pb.RangeRequest(key=b"k")))
+    for peer in peers:
+        peer.flush()
+    for peer in peers:
+        assert next_message(peer, pb.RangeResponse).kvs[0].value == VALUE
+
+
+# An answer in JSON is counted before its first write, so four that end together need more room.
+@pytest.mark.parametrize(
+    ("clients", "limit_mib"),
+    [
+        (json_watches, 16),
+        (grpc_watches, 4),
+        pytest.param(json_ranges, 16, marks=pytest.mark.long),
+        pytest.param(grpc_ranges, 4, marks=pytest.mark.long),
+    ],
+)
+def test_answers_are_written_as_fast_as_they_are_made(short_dir, monkeypatch, clients, limit_mib):
+    def use(port):
+        with contextlib.ExitStack() as stack:
+            clients(stack, port)
+
+    with_limits(short_dir, monkeypatch, use, held_bytes=limit_mib * MIB)
