@@ -309,7 +309,9 @@ class _Stream:
                 if size > _SHORT_BYTES or self._method.endless or self._method.open:
                     session.set_stream_priority(stream_id, _IN_TURNS, ignore_client_signal=True)
             session.send_data(stream_id, _PREFIX.pack(0, size))
-            session.send_data(stream_id, data)
+            # The session frees a chunk only when all of it is sent, but counts only the rest.
+            for at in range(0, size, QUEUED_BYTES_MAX):
+                session.send_data(stream_id, data[at : at + QUEUED_BYTES_MAX])
         except ngh2.StreamProtocolError:
             return  # The client has reset the stream, and the event for that follows.
         if session.queued_body_size(stream_id) > QUEUED_BYTES_MAX:

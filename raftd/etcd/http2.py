@@ -119,7 +119,7 @@ class Http2Server(PacedProtocol):
         self._unread = bytearray()
         self._mask: AuthorityMask | None = AuthorityMask()
         self._reset_by_client = 0  # The stream that it has reset last.
-        self._queued = 0  # Bytes of responses in the session, as last counted.
+        self._queued = 0  # Bytes in the session and a blocked transport, as last counted.
         self._last_stream = 0  # No later one has been served.
         self._second_goaway: asyncio.TimerHandle | None = None
         self._resets, self._resets_since = 0, 0.0
@@ -168,8 +168,8 @@ class Http2Server(PacedProtocol):
         self._writable = True
         if not self.closed:
             self._set_deadline()
+            self._schedule()  # First: a write may fill the socket again, and then nothing is read.
             self.write_soon()
-            self._schedule()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.closed = True
@@ -307,7 +307,10 @@ class Http2Server(PacedProtocol):
                 self.write_soon()
             if self._more_to_write:
                 self.write_soon()
-        if (queued := session.queued_body_size()) != self._queued:
+        queued = session.queued_body_size()
+        if not self._writable:  # `resume_writing` has it counted again.
+            queued += self._transport.get_write_buffer_size()
+        if queued != self._queued:
             self.connection.hold(queued - self._queued)
             self._queued = queued
         if self.full:

@@ -7,6 +7,7 @@ import struct
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
+from h2.settings import SettingCodes
 from hyperframe.frame import GoAwayFrame
 
 PUT, RANGE, WATCH = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"
@@ -35,6 +36,11 @@ class Frames(H2Connection):
             self.send_data(stream, body, end_stream=True)
         return stream
 
+    def open_windows(self):
+        """Leave it to the socket how much the server may send."""
+        self.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_MAX})
+        self.increment_flow_control_window(WINDOW_MAX - 65_535)
+
     # h2 treats every GOAWAY as the end of all streams, so these two go around its state.
 
     def send_goaway(self):
@@ -44,6 +50,14 @@ class Frames(H2Connection):
         event = events.ConnectionTerminated()
         event.error_code, event.last_stream_id = frame.error_code, frame.last_stream_id
         return [], [event]
+
+
+def lone_call(path, request):
+    """Return all bytes of a client that makes one call, with open windows."""
+    frames = Frames()
+    frames.open_windows()
+    frames.open(path, framed(request))
+    return frames.data_to_send()
 
 
 class Peer:

@@ -1,18 +1,18 @@
-"""Many large answers at once: the port closes no client whose socket takes them."""
+"""Many large answers at once: their clients are neither closed nor left unheard."""
 
 import contextlib
 import http.client
 import json
+import socket
 from pathlib import Path
 
 import pytest
 from h2 import events
-from h2.settings import SettingCodes
 
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftwire.limits import MIB
 from tests.etcd.own_port import with_limits
-from tests.etcd.peer import RANGE, WATCH, WINDOW_MAX, Peer, framed
+from tests.etcd.peer import RANGE, WATCH, Peer, framed
 from tests.etcd.servers import b64
 
 CLIENTS, VALUE = 60, bytes(1_000_000)
@@ -57,8 +57,7 @@ def json_ranges(stack, port):
 
 def peer_with_open_windows(stack, port):
     peer = stack.enter_context(contextlib.closing(Peer(port)))
-    peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_MAX})
-    peer.h2.increment_flow_control_window(WINDOW_MAX - 65_535)
+    peer.h2.open_windows()
     peer.until(events.SettingsAcknowledged)
     return peer
 
@@ -107,3 +106,29 @@ def test_answers_are_written_as_fast_as_they_are_made(short_dir, monkeypatch, cl
             clients(stack, port)
 
     with_limits(short_dir, monkeypatch, use, held_bytes=limit_mib * MIB)
+
+
+def test_a_client_is_heard_while_its_answers_fill_its_socket(short_dir, monkeypatch):
+    """Its pings and the renewals of its leases must not wait for the end of the answers."""
+
+    def use(port):
+        put(port)
+        with contextlib.ExitStack() as stack:
+            peer = peer_with_open_windows(stack, port)
+            peer.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 128 * 1024)
+            for _ in range(CLIENTS):
+                peer.open(RANGE, framed(pb.RangeRequest(key=b"k")))
+            peer.h2.ping(bytes(8))
+            unheard_for = answers = 0
+            while answers < CLIENTS:
+                match peer.until(events.DataReceived, events.PingAckReceived, events.StreamEnded):
+                    case events.DataReceived(data=data):
+                        unheard_for += len(data)
+                        assert unheard_for < 20 * MIB
+                    case events.PingAckReceived():
+                        unheard_for = 0
+                        peer.h2.ping(bytes(8))
+                    case _:
+                        answers += 1
+
+    with_limits(short_dir, monkeypatch, use, held_bytes=80 * MIB)

@@ -99,6 +99,9 @@ class _Wire:
         if self.held < 0:
             raise Finding("more memory was released than held")
 
+    def get_write_buffer_size(self):
+        return 0
+
     def writes_on(self, written):
         return self.held > written  # So that both answers occur.
 

@@ -10,7 +10,9 @@ import socket
 import time
 from base64 import b64encode
 
+from raftd.etcd.proto import etcd_pb2 as pb
 from raftwire import AdminError
+from tests.etcd.peer import RANGE, lone_call
 from tests.harness import cgroup
 from tests.harness.checkers import Violation
 from tests.harness.host import StalledPipe
@@ -44,9 +46,9 @@ class _OfHost(Fault):
             node.prefix = own
         wait_for(f"node {node.id} to answer", lambda: node.status() is not None)
 
-    def write(self, count, size):
+    def write(self, count, size, key=_KEY):
         for _ in range(count):
-            if refusal := self.scene.asked(lambda client: client.kv.put(_KEY, os.urandom(size))):
+            if refusal := self.scene.asked(lambda client: client.kv.put(key, os.urandom(size))):
                 self.scene.check_alive()
                 raise Violation("host", f"no write succeeds with {self.name}: {refusal}")
 
@@ -116,16 +118,27 @@ class LittleMemory(_OfHost):
         group = self.undo.enter_context(contextlib.closing(cgroup.MemoryGroup(MEMORY_MB)))
         self.restart(group.prefix())
         self.write(2, 1_500_000)
+        requests = self.rng.choice((self._in_json, self._in_grpc))()
         with self.node.client(DEADLINE) as client:
             self.serves(client)
-            body = json.dumps({"key": b64encode(_KEY.encode()).decode()}).encode()
-            head = b"POST /v3/kv/range HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % len(body)
             for _ in range(MEMORY_MB * 2 // 3):
                 if (sock := self.connect_to_port()) is not None:
-                    sock.sendall(4 * (head + body))  # The kernel's buffers take the first answers.
+                    sock.sendall(requests)
             client.snapshot_create()
             self.serves(client)
         self.proved = self.node.pid in group.pids()
+
+    def _in_json(self):
+        body = json.dumps({"key": b64encode(_KEY.encode()).decode()}).encode()
+        head = b"POST /v3/kv/range HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % len(body)
+        return 4 * (head + body)  # The kernel's buffers take the first answers.
+
+    def _in_grpc(self):
+        """Return a call whose answer is a little larger than the kernel's buffers."""
+        self.note += " (gRPC)"
+        for number in range(5):
+            self.write(1, 1_000_000, f"host/range/{number}")
+        return lone_call(RANGE, pb.RangeRequest(key=b"host/range/", range_end=b"host/range0"))
 
 
 class UnreadLog(_OfHost):

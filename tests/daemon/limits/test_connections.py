@@ -10,14 +10,17 @@ import ssl
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
 import raftd
 from raftctl.ports import free_port
+from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.service.capacity import CONNECTION_BYTES, Capacity, OverLimit
 from raftd.telemetry.logger import new_log
 from raftwire import AdminError, Client, Code
+from tests.etcd.peer import RANGE, lone_call
 from tests.harness import cgroup
 from tests.harness.host import with_open_files
 from tests.harness.processes import DEADLINE, Cluster, environment, wait_for
@@ -190,6 +193,35 @@ def test_a_large_value_for_many_watchers_is_not_in_memory_for_all_of_them_at_onc
             sizes = set(pool.map(lambda watch: len(watch.read(1_333_333)), watches))
         assert sizes == {1_333_333}
         assert node.status() is not None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("in_turn", [False, True], ids=["at once", "in turn"])
+def test_grpc_answers_that_are_nearly_sent_count_with_the_memory_that_they_keep(in_turn):
+    """Each answer is a little larger than the kernel's buffers, and nobody reads."""
+    call = lone_call(RANGE, pb.RangeRequest(key=b"a", range_end=b"b"))
+    with with_memory(256) as (node, connect), contextlib.ExitStack() as stack:
+        client = stack.enter_context(node.client(DEADLINE))
+        for number in range(5):
+            client.kv.put(f"a{number}", os.urandom(1_000_000))
+        address = "127.0.0.1", connect().port
+        sockets = []
+
+        def is_answered(sock):
+            assert node.running, f"the node ended with status {node.process.returncode}"
+            try:
+                return len(sock.recv(4096, socket.MSG_PEEK | socket.MSG_DONTWAIT)) == 4096
+            except OSError as error:  # The node closes most of them.
+                return not isinstance(error, BlockingIOError)
+
+        for _ in range(200):
+            # Not in advance: a connection without a request is soon closed.
+            sockets.append(sock := stack.enter_context(socket.create_connection(address)))
+            sock.sendall(call)
+            if in_turn:
+                wait_for("an answer", partial(is_answered, sock))
+        wait_for("all answers", lambda: all(map(is_answered, sockets)))
+        assert len(client.kv.get("a0").value) == 1_000_000
 
 
 @pytest.mark.long
