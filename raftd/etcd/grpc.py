@@ -20,6 +20,7 @@ from raftd.etcd.api import METHODS, Method, Receiver, unimplemented
 from raftd.etcd.call import Backend, EtcdCall, Header, header_response
 from raftd.etcd.errors import EtcdError, Status, invalid
 from raftd.etcd.http2 import (
+    CHUNK_BYTES,
     FIELD_OVERHEAD_BYTES,
     HEADER_BYTES_MAX,
     QUEUED_BYTES_MAX,
@@ -309,11 +310,12 @@ class _Stream:
                 if size > _SHORT_BYTES or self._method.endless or self._method.open:
                     session.set_stream_priority(stream_id, _IN_TURNS, ignore_client_signal=True)
             session.send_data(stream_id, _PREFIX.pack(0, size))
-            # The session frees a chunk only when all of it is sent, but counts only the rest.
-            for at in range(0, size, QUEUED_BYTES_MAX):
-                session.send_data(stream_id, data[at : at + QUEUED_BYTES_MAX])
+            for at in range(0, size, CHUNK_BYTES):
+                session.send_data(stream_id, data[at : at + CHUNK_BYTES])
         except ngh2.StreamProtocolError:
             return  # The client has reset the stream, and the event for that follows.
+        added = self._owner.added
+        added[stream_id] = added.get(stream_id, 0) + _PREFIX_BYTES + size
         if session.queued_body_size(stream_id) > QUEUED_BYTES_MAX:
             self._owner.full[stream_id] = self
         self._owner.write_soon()

@@ -16,6 +16,7 @@ from ngh2 import ErrorCode, Header, Setting
 
 from raftd.etcd.authority import AuthorityMask
 from raftd.service.budget import Account
+from raftd.service.capacity import SLICE_BYTES
 from raftd.service.pacing import PacedProtocol
 from raftd.service.service import Service
 from raftd.web.server import Connection
@@ -36,6 +37,9 @@ WINDOW_BYTES: Final = 1 * MIB
 QUEUED_BYTES_MAX: Final = 256 * KIB
 """Responses of a stream that wait for its client; beyond it no more are made, and no more of its
 requests are taken."""
+
+CHUNK_BYTES: Final = 64 * KIB
+"""A message is queued in chunks of this size, because the session frees only whole chunks."""
 
 RESETS_MAX: Final = 2 * STREAMS_MAX
 RESETS_SECONDS: Final = 10.0
@@ -105,6 +109,7 @@ class Http2Server(PacedProtocol):
     Attributes:
         session: Streams queue their responses in it, and then call `write_soon`.
         full: The streams that wait because they have queued more than `QUEUED_BYTES_MAX`.
+        added: The bytes that each stream has queued since it last had none.
     """
 
     def __init__(self, service: Service, connection: Connection, account: Account) -> None:
@@ -112,6 +117,7 @@ class Http2Server(PacedProtocol):
         self.session = ngh2.Connection(ngh2.Role.SERVER, _CONFIGURATION)
         self.streams: dict[int, Stream] = {}
         self.full: dict[int, Stream] = {}
+        self.added: dict[int, int] = {}
         self.closed = False
         self._service, self._rounds = service, service.rounds
         self._availability = service.availability
@@ -168,8 +174,8 @@ class Http2Server(PacedProtocol):
         self._writable = True
         if not self.closed:
             self._set_deadline()
-            self._schedule()  # First: a write may fill the socket again, and then nothing is read.
             self.write_soon()
+            self._schedule()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.closed = True
@@ -296,6 +302,11 @@ class Http2Server(PacedProtocol):
 
     def _write(self) -> None:
         session = self.session
+        if self._unread and self._writable:
+            # First: this write may fill the socket again, and then `_serve` reads nothing.
+            self._read_some()
+            if self.closed:
+                return
         if self._writable:
             self._write_frames()
             self._handle_events()
@@ -307,7 +318,10 @@ class Http2Server(PacedProtocol):
                 self.write_soon()
             if self._more_to_write:
                 self.write_soon()
-        queued = session.queued_body_size()
+        if queued := session.queued_body_size():
+            queued += self._sent_but_kept()
+        else:
+            self.added.clear()
         if not self._writable:  # `resume_writing` has it counted again.
             queued += self._transport.get_write_buffer_size()
         if queued != self._queued:
@@ -319,17 +333,27 @@ class Http2Server(PacedProtocol):
                     self.full.pop(stream_id).resume()
         self._set_deadline()
 
+    def _sent_but_kept(self) -> int:
+        """Return a bound of the sent parts of chunks: the session keeps them uncounted."""
+        kept = 0
+        for stream_id, added in list(self.added.items()):
+            if rest := self.session.queued_body_size(stream_id):
+                kept += min(added - rest, CHUNK_BYTES)
+            else:
+                del self.added[stream_id]
+        return kept
+
     def _write_frames(self) -> None:
         written = 0
         while True:
-            data = self.session.data_to_send(_WRITE_BYTES)
-            self._more_to_write = len(data) == _WRITE_BYTES
+            data = self.session.data_to_send(SLICE_BYTES)
+            self._more_to_write = len(data) == SLICE_BYTES
             if data:
                 self._transport.write(data)
             if not (self._more_to_write and self._writable) or self._transport.is_closing():
                 return
             written += len(data)
-            if not self.connection.writes_on(written):
+            if written >= _WRITE_BYTES and not self.connection.writes_on(written):
                 return
 
     # --- the end ------------------------------------------------------------------------------

@@ -15,6 +15,12 @@ from raftwire.limits import ADMIN_CONNECTIONS_RESERVED, KIB
 CONNECTION_BYTES: Final = 256 * KIB
 """Of the process's memory limit. An idle TLS connection takes a quarter of this."""
 
+SLICE_BYTES: Final = 32 * KIB
+"""The most that is given to TLS in one write, and that it may buffer before writing pauses.
+
+Its buffers never shrink, so a connection would keep the memory of its largest answer.
+"""
+
 _LOG_SECONDS: Final = 60.0
 
 

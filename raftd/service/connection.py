@@ -85,8 +85,8 @@ class AdminConnection(Caller, PacedProtocol):
         self.cancel_requests()
         if self._transport is not None and not self._transport.is_closing():
             encoded = error_response(0, error).SerializeToString()
-            self._transport.write(len(encoded).to_bytes(4, "big") + encoded)
-            self._transport.close()
+            self._write(self._transport, len(encoded).to_bytes(4, "big") + encoded)
+            self._close(self._transport)
 
     # --- requests -------------------------------------------------------------------------------
 
@@ -209,11 +209,17 @@ class AdminConnection(Caller, PacedProtocol):
             return
         if out and transport is not None and not transport.is_closing():
             if self.account.limited:
-                self._rounds.measured(partial(transport.write, out), self.account)
+                self._rounds.measured(partial(self._write, transport, out), self.account)
             else:
-                transport.write(out)
+                self._write(transport, out)
         if (self._frames or self._ready) and not self._blocked:
             self._schedule()
+
+    def _write(self, transport: asyncio.Transport, data: bytes | bytearray) -> None:
+        transport.write(data)
+
+    def _close(self, transport: asyncio.Transport) -> None:
+        transport.close()
 
     async def drain(self) -> None:
         """Wait until more answers may be sent; raises ConnectionError if the client is gone."""
@@ -253,7 +259,7 @@ class AdminConnection(Caller, PacedProtocol):
             self.gone = True
         # After a second close, asyncio's TLS transport can no longer be aborted.
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.close()
+            self._close(self._transport)
 
 
 class Connections:

@@ -6,13 +6,16 @@ not serve, it gets only status and administration.
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol
 
 from raftd.config.certificates import Certificate
 from raftd.consensus.pending import Query
 from raftd.service.access import User
 from raftd.service.budget import Account
+from raftd.service.capacity import SLICE_BYTES
 from raftd.service.connection import AdminConnection, Connections
 from raftd.service.gate import FOR_DATA
 from raftwire import limits, parts
@@ -58,6 +61,10 @@ class RemoteConnection(AdminConnection):
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._held = self._unread = 0  # Bytes of a partial request, and of answers.
+        self._has_tls = port.certificate is not None
+        self._is_full = False  # The transport has paused writing.
+        self._unsent: deque[bytes | bytearray] = deque()  # Only while it is full.
+        self._unsent_bytes = self._sent_of_first = 0
         self._receipt_due = 0.0
         self._served = 0
         self._served_before = 0
@@ -76,17 +83,61 @@ class RemoteConnection(AdminConnection):
         """Return the port's refusal; the port has taken a place if there was one."""
         return self._port.refusal
 
-    def pause_writing(self) -> None:
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        if self._has_tls and self._transport is not None and not self.gone:
+            self._transport.set_write_buffer_limits(high=SLICE_BYTES)
+
+    # --- writing ------------------------------------------------------------------------------
+
+    def _write(self, transport: asyncio.Transport, data: bytes | bytearray) -> None:
+        if self._is_full or (self._has_tls and len(data) > SLICE_BYTES):
+            self._unsent.append(data)
+            self._unsent_bytes += len(data)
+            self._write_unsent(transport)
+        else:
+            transport.write(data)
+
+    def _write_unsent(self, transport: asyncio.Transport) -> None:
+        """Write in slices until the transport is full."""
+        while self._unsent and not (self._is_full or transport.is_closing()):
+            data, at = self._unsent[0], self._sent_of_first
+            self._sent_of_first += SLICE_BYTES
+            if self._sent_of_first >= len(data):
+                self._unsent_bytes -= len(self._unsent.popleft())
+                self._sent_of_first = 0
+            transport.write(data[at : at + SLICE_BYTES])
+        self._count_unread(transport)
+
+    def _count_unread(self, transport: asyncio.Transport) -> None:
         """Count the answers that the client does not read against the port's memory."""
+        buffered = transport.get_write_buffer_size() if self._is_full else 0
+        before, self._unread = self._unread, self._unsent_bytes + buffered
+        if self._unread != before:
+            self._port.hold(self._unread - before)
+
+    def _close(self, transport: asyncio.Transport) -> None:
+        """Leave the rest to the transport, which sends it before it closes."""
+        while self._unsent:
+            transport.write(memoryview(self._unsent.popleft())[self._sent_of_first :])
+            self._sent_of_first = 0
+        self._unsent_bytes = 0
+        transport.close()
+
+    def pause_writing(self) -> None:
         super().pause_writing()
-        if self._transport is not None and not self._unread:
-            self._unread = self._transport.get_write_buffer_size()
-            self._port.hold(self._unread)
+        self._is_full = True
+        if self._transport is not None:
+            self._count_unread(self._transport)
 
     def resume_writing(self) -> None:
-        unread, self._unread = self._unread, 0
-        self._port.hold(-unread)
-        super().resume_writing()
+        self._is_full = False
+        if self._transport is not None and not self.gone:
+            self._rounds.measured(partial(self._write_unsent, self._transport), self.account)
+        if not self._is_full:
+            super().resume_writing()
+
+    # --- reading ------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
@@ -108,6 +159,7 @@ class RemoteConnection(AdminConnection):
         if self._timer is not None:
             self._timer.cancel()
         self._availability.listeners.discard(self._end_watches)
+        self._unsent.clear()
         super().connection_lost(exc)
 
     def _check(self) -> None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final, cast
 
 from raftd.consensus.pending import over_limit
-from raftd.service.capacity import Capacity
+from raftd.service.capacity import SLICE_BYTES, Capacity
 from raftd.transport.dial import tune
 from raftd.transport.tcp import acknowledged_if_sending
 from raftd.transport.tls import Admission, Security, SecurityError
@@ -213,6 +213,7 @@ class Connection(asyncio.Protocol):
         tls = transport.get_extra_info("ssl_object")
         name = HTTP1
         if tls is not None:
+            self.transport.set_write_buffer_limits(high=SLICE_BYTES)
             self.certificate = tls.getpeercert()
             name = tls.selected_alpn_protocol() or HTTP1
         self.refusal = pool.admit(self, self._socket.fileno())

@@ -15,6 +15,7 @@ from typing import Any, Final, NoReturn
 
 import httptools
 
+from raftd.service.capacity import SLICE_BYTES
 from raftd.telemetry.logger import Log
 from raftd.web.connection import Connection
 from raftd.web.heads import HEAD_BYTES_MAX, ordinary_head, split_target
@@ -437,18 +438,18 @@ class Http1(asyncio.Protocol):
         """Write as fast as the client reads; abort the connection if it does not."""
         self._connection.hold(len(body))
         in_step = 0
-        for at in range(0, len(body) or 1, _WRITE_BYTES):
+        for at in range(0, len(body) or 1, SLICE_BYTES):
             if self._transport.is_closing():
                 raise asyncio.CancelledError
-            last = at + _WRITE_BYTES >= len(body)
-            self._transport.write(head + body[at : at + _WRITE_BYTES] + (end if last else b""))
-            head, in_step = b"", in_step + _WRITE_BYTES
+            last = at + SLICE_BYTES >= len(body)
+            self._transport.write(head + body[at : at + SLICE_BYTES] + (end if last else b""))
+            head, in_step = b"", in_step + SLICE_BYTES
             if not self._writable:
                 self._connection.abort_after(self._limits.write)
                 await self._resumed_writing.wait()
                 self._connection.mark_busy()
                 in_step = 0
-            elif not (last or self._connection.writes_on(in_step)):
+            elif not (last or in_step < _WRITE_BYTES or self._connection.writes_on(in_step)):
                 await asyncio.sleep(0)
                 in_step = 0
         self._connection.hold(-len(body))

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from h2 import events
+from h2.settings import SettingCodes
 
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftwire.limits import MIB
@@ -132,3 +133,22 @@ def test_a_client_is_heard_while_its_answers_fill_its_socket(short_dir, monkeypa
                         answers += 1
 
     with_limits(short_dir, monkeypatch, use, held_bytes=80 * MIB)
+
+
+def test_the_sent_parts_of_unfinished_answers_are_counted(short_dir, monkeypatch):
+    """Each answer is a few bytes longer than its window, and the session keeps its chunk."""
+
+    def use(port):
+        port.post("kv/put", {"key": b64("k"), "value": b64(bytes(60_000))})
+        with contextlib.ExitStack() as stack:
+            peer = peer_with_open_windows(stack, port)
+            peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 60_000})
+            for _ in range(CLIENTS):
+                peer.open(RANGE, framed(pb.RangeRequest(key=b"k")))
+            peer.flush()
+            with contextlib.suppress(ConnectionError):
+                while peer.socket.recv(1 << 16):  # It times out if the connection stays.
+                    pass
+        assert "kvs" in port.post("kv/range", {"key": b64("k")})
+
+    with_limits(short_dir, monkeypatch, use, held_bytes=MIB)

@@ -225,6 +225,23 @@ def test_grpc_answers_that_are_nearly_sent_count_with_the_memory_that_they_keep(
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("loop", ["uvloop", "asyncio"])
+def test_a_tls_connection_does_not_keep_the_memory_of_its_largest_answer(loop):
+    if reason := cgroup.missing():
+        pytest.skip(reason)
+    with contextlib.ExitStack() as stack:
+        group = stack.enter_context(contextlib.closing(cgroup.MemoryGroup(256)))
+        cluster = stack.enter_context(TlsCluster(1, "--loop", loop))
+        cluster[1].prefix = group.prefix()
+        cluster.start()
+        value = os.urandom(1_500_000)
+        stack.enter_context(cluster[1].client(DEADLINE)).kv.put("k", value)
+        for _ in range(200):
+            client = stack.enter_context(Client(cluster.url(1), timeout=DEADLINE, **cluster.files))
+            assert client.kv.get("k").value == value
+
+
+@pytest.mark.long
 def test_the_data_and_its_snapshot_may_each_exceed_the_memory_limit():
     with with_memory(256) as (node, _), node.client(DEADLINE) as client:
         for number in range(300):
