@@ -83,7 +83,6 @@ def unusual_process():
     os.nice(3)
     os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
     os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
-    resource.setrlimit(resource.RLIMIT_NOFILE, (100, 200))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1, signal.SIGTSTP, signal.SIGWINCH])
     for number in (signal.SIGUSR2, signal.SIGCHLD, signal.SIGRTMIN):
@@ -93,6 +92,8 @@ def unusual_process():
         os.dup2(os.open("marker", flags), descriptor)
     os.lseek(17, 2, os.SEEK_SET)
     fcntl.fcntl(0, fcntl.F_SETFL, os.O_NONBLOCK)
+    # Last: the process of the tests may have more files open than this.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (100, 200))
 
 
 def closed_streams():
