@@ -138,17 +138,20 @@ def test_a_client_is_heard_while_its_answers_fill_its_socket(short_dir, monkeypa
 def test_the_sent_parts_of_unfinished_answers_are_counted(short_dir, monkeypatch):
     """Each answer is a few bytes longer than its window, and the session keeps its chunk."""
 
+    def ask_one_by_one(peer):
+        for _ in range(CLIENTS):
+            peer.open(RANGE, framed(pb.RangeRequest(key=b"k")))
+            received = 0
+            while received < 60_000:
+                received += len(peer.until(events.DataReceived).data)
+
     def use(port):
         port.post("kv/put", {"key": b64("k"), "value": b64(bytes(60_000))})
         with contextlib.ExitStack() as stack:
             peer = peer_with_open_windows(stack, port)
             peer.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 60_000})
-            for _ in range(CLIENTS):
-                peer.open(RANGE, framed(pb.RangeRequest(key=b"k")))
-            peer.flush()
-            with contextlib.suppress(ConnectionError):
-                while peer.socket.recv(1 << 16):  # It times out if the connection stays.
-                    pass
+            with pytest.raises((AssertionError, ConnectionError), match=r"closed without|reset"):
+                ask_one_by_one(peer)
         assert "kvs" in port.post("kv/range", {"key": b64("k")})
 
     with_limits(short_dir, monkeypatch, use, held_bytes=MIB)
