@@ -149,6 +149,11 @@ class RemoteConnection(AdminConnection):
             elif pending and self._loop.time() >= self._receipt_due:
                 self._send_receipt()
 
+    def eof_received(self) -> None:
+        """Send the unsent answers before the transport closes. TLS may take no more by now."""
+        if not self._has_tls:
+            self.close()
+
     def _send_receipt(self) -> None:
         """Keep the client waiting: it cannot see how its request moves through buffers."""
         self._receipt_due = self._loop.time() + _RECEIPT_SECONDS

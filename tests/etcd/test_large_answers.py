@@ -11,10 +11,13 @@ from h2 import events
 from h2.settings import SettingCodes
 
 from raftd.etcd.proto import etcd_pb2 as pb
+from raftwire import kv
+from raftwire.admin import Request
+from raftwire.frame import FrameDecoder, encode_frame
 from raftwire.limits import MIB
 from tests.etcd.own_port import with_limits
 from tests.etcd.peer import RANGE, WATCH, Peer, framed
-from tests.etcd.servers import b64
+from tests.etcd.servers import b64, running_raftd
 
 CLIENTS, VALUE = 60, bytes(1_000_000)
 SEND_BUFFERS = Path("/proc/sys/net/ipv4/tcp_wmem")
@@ -155,3 +158,28 @@ def test_the_sent_parts_of_unfinished_answers_are_counted(short_dir, monkeypatch
         assert "kvs" in port.post("kv/range", {"key": b64("k")})
 
     with_limits(short_dir, monkeypatch, use, held_bytes=MIB)
+
+
+def test_a_raftwire_client_that_ends_its_side_gets_the_answers_that_were_made():
+    watches = 12
+    with running_raftd() as cluster:
+        port, decoder, sizes = cluster.ports[1], FrameDecoder(2 * MIB), []
+        with socket.create_connection(("127.0.0.1", port.number), timeout=60) as sock:
+            for number in range(1, watches + 1):
+                request = Request(id=number, state_machine="kv", watch={"data": kv.watch("k")})
+                sock.sendall(encode_frame(request.SerializeToString()))
+            while len(sizes) < watches:
+                sizes += map(len, decoder.feed(sock.recv(MIB)))
+            put(port)
+            # Watches take turns in order, so the others have made their answers before this one.
+            with contextlib.ExitStack() as stack:
+                last = peer_with_open_windows(stack, port)
+                create = pb.WatchRequest(create_request={"key": b"k", "start_revision": 1})
+                last.h2.send_data(last.open(WATCH), framed(create))
+                received = 0
+                while received < len(VALUE):
+                    received += len(last.until(events.DataReceived).data)
+            sock.shutdown(socket.SHUT_WR)
+            while data := sock.recv(MIB):
+                sizes += map(len, decoder.feed(data))
+    assert sum(size > len(VALUE) for size in sizes) == watches
