@@ -128,6 +128,7 @@ class Http2Server(PacedProtocol):
         self._queued = 0  # Bytes in the session and a blocked transport, as last counted.
         self._last_stream = 0  # No later one has been served.
         self._second_goaway: asyncio.TimerHandle | None = None
+        self._goaway_queued = False  # The second, since input was last parsed.
         self._resets, self._resets_since = 0, 0.0
         self._writable = self._accepting = True
         self._write_due = self._ping_due = self._greeted = self._client_leaves = False
@@ -210,6 +211,13 @@ class Http2Server(PacedProtocol):
         data = self._unread[:_READ_BYTES]
         del self._unread[:_READ_BYTES]
         try:
+            if self._goaway_queued:
+                # Until it is written, the library's GOAWAY for an error may name a later stream.
+                self._goaway_queued = False
+                self._write_frames()
+                self._handle_events()
+                if self.closed:
+                    return
             if (mask := self._mask) is not None:
                 data = mask.filter(data)
                 self._mask = mask if mask.needed else None
@@ -388,6 +396,7 @@ class Http2Server(PacedProtocol):
     def _name_last_stream(self) -> None:
         self._second_goaway = None
         self.session.send_goaway(last_stream_id=self._last_stream)
+        self._goaway_queued = True
         self.write_soon()
 
     def _on_finished(self, event: ngh2.ConnectionClosed) -> None:
