@@ -30,8 +30,14 @@ DEVIATIONS = {
 }
 
 # If the answer is faster than h2spec's next frame, the stream is closed and not half closed.
+# test_http2.py sends both frames at once.
 RACES = {
-    ("http2/5.1", f"half closed (remote): Sends a {frame} frame") for frame in ("DATA", "HEADERS")
+    ("http2/5.1", "half closed (remote): Sends a DATA frame"),
+    ("http2/5.1", "half closed (remote): Sends a HEADERS frame"),
+    (
+        "http2/6.1",
+        'Sends a DATA frame on the stream that is not in "open" or "half-closed (local)" state',
+    ),
 }
 
 

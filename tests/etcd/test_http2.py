@@ -10,7 +10,7 @@ import pytest
 from h2 import events
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
-from hyperframe.frame import ContinuationFrame, GoAwayFrame, HeadersFrame
+from hyperframe.frame import ContinuationFrame, DataFrame, GoAwayFrame, HeadersFrame
 
 from raftd.etcd import http2
 from raftd.etcd.http2 import (
@@ -282,6 +282,12 @@ def test_a_client_beyond_a_limit_is_sent_away(port, peer, exceed, code):
     exceed(peer)
     assert peer.until(events.ConnectionTerminated).error_code == code
     assert "header" in port.post("kv/range", {"key": "aw=="})
+
+
+def test_data_after_the_end_of_a_request_is_an_error(peer):
+    stream = peer.open(PUT, A_PUT)
+    peer.socket.sendall(peer.h2.data_to_send() + DataFrame(stream, b"more").serialize())
+    assert peer.until(events.ConnectionTerminated).error_code == ErrorCodes.STREAM_CLOSED
 
 
 def test_a_client_that_reads_no_responses_has_to_stop_sending(peer):
