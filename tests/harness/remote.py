@@ -51,8 +51,8 @@ def client_files(folder, name="app"):
 class TlsCluster(Cluster):
     """Nodes that serve clients by their admin sockets and by URLs."""
 
-    def __init__(self, size=3, *options):
-        super().__init__(size, *options)
+    def __init__(self, size=3, *options, on_disk=False):
+        super().__init__(size, *options, on_disk=on_disk)
         self.tls, self.ports = secure(self)
         self.files = client_files(self.tls)
 

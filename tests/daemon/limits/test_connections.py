@@ -152,18 +152,25 @@ def test_the_lower_of_the_memory_limit_and_the_setting_holds(places, name, most)
 
 
 @contextlib.contextmanager
-def with_memory(megabytes):
-    """Yield a node with a memory limit, and a function that connects to its client port."""
+def limited(megabytes, kind, *options):
+    """Yield a running cluster of one node that has a memory limit."""
     if reason := cgroup.missing():
         pytest.skip(reason)
-    port = free_port()
-    options = f"--client-listen=127.0.0.1:{port}", "--insecure-clients"
     with (
         contextlib.closing(cgroup.MemoryGroup(megabytes)) as group,
-        Cluster(1, *options, on_disk=True) as cluster,
+        kind(1, *options, on_disk=True) as cluster,
     ):
         cluster[1].prefix = group.prefix()
         cluster.start()
+        yield cluster
+
+
+@contextlib.contextmanager
+def with_memory(megabytes):
+    """Yield a node with a memory limit, and a function that connects to its client port."""
+    port = free_port()
+    options = f"--client-listen=127.0.0.1:{port}", "--insecure-clients"
+    with limited(megabytes, Cluster, *options) as cluster:
         yield cluster[1], lambda: http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE)
 
 
@@ -227,13 +234,7 @@ def test_grpc_answers_that_are_nearly_sent_count_with_the_memory_that_they_keep(
 @pytest.mark.long
 @pytest.mark.parametrize("loop", ["uvloop", "asyncio"])
 def test_a_tls_connection_does_not_keep_the_memory_of_its_largest_answer(loop):
-    if reason := cgroup.missing():
-        pytest.skip(reason)
-    with contextlib.ExitStack() as stack:
-        group = stack.enter_context(contextlib.closing(cgroup.MemoryGroup(256)))
-        cluster = stack.enter_context(TlsCluster(1, "--loop", loop))
-        cluster[1].prefix = group.prefix()
-        cluster.start()
+    with limited(256, TlsCluster, "--loop", loop) as cluster, contextlib.ExitStack() as stack:
         value = os.urandom(1_500_000)
         stack.enter_context(cluster[1].client(DEADLINE)).kv.put("k", value)
         for _ in range(200):
