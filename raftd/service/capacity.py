@@ -16,7 +16,7 @@ CONNECTION_BYTES: Final = 256 * KIB
 """Of the process's memory limit. An idle TLS connection takes a quarter of this."""
 
 SLICE_BYTES: Final = 32 * KIB
-"""The most that is given to TLS in one write, and that it may buffer before writing pauses.
+"""A long answer is given to TLS in writes of this size, and writing pauses when so much waits.
 
 Its buffers never shrink, so a connection would keep the memory of its largest answer.
 """
