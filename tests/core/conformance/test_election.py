@@ -273,6 +273,13 @@ def test_refusing_a_vote_does_not_reset_the_election_timer() -> None:
     assert member.raft.election_elapsed == 9
 
 
+def test_granting_a_vote_resets_the_election_timer() -> None:
+    member = a_member(terms=[2], term=2)
+    member.tick(9)
+    member.receive(MsgRequestVote, 2, term=2, index=2, log_term=2)
+    assert (member.raft.vote, member.raft.election_elapsed) == (2, 0)
+
+
 def test_learners_do_not_campaign() -> None:
     member = a_member(id=4, voters=[1, 2, 3], learners=[4])
     assert member.tick(100) == []

@@ -317,6 +317,16 @@ def test_a_joint_change_of_an_earlier_release_needs_no_snapshot(changes):
 
 
 @pytest.mark.usefixtures("earlier_release")
+def test_a_promotion_in_one_append_with_such_a_change_needs_no_snapshot(monkeypatch):
+    monkeypatch.setitem(globals(), "Config", partial(Config, max_size_per_msg=1 << 20))
+    program = Program({i: with_voters(WithoutSnapshots) for i in FIRST})
+    program.change(([1, 2, 3], [4]), change(AddNode, 4))
+    program.start(4, MemStorage())
+    program.run(20)
+    assert (program.voters(4), program.states[4], program.refusals) == ([1, 2, 3, 4], b"ab", [])
+
+
+@pytest.mark.usefixtures("earlier_release")
 def test_nodes_that_replay_the_log_of_an_earlier_release_find_their_configuration():
     program = with_empty_newcomers(FIRST, 4, 5)
     program.change(([1, 4, 5], []), ([4, 5], []))

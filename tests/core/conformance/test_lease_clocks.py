@@ -18,8 +18,9 @@ from raft.eraftpb import (
     MsgReadIndex,
     MsgRequestPreVoteResponse,
     MsgRequestVoteResponse,
+    RemoveNode,
 )
-from tests.harness.builders import a_config, a_leader, a_member, of_type
+from tests.harness.builders import a_config, a_leader, a_member, of_type, v1
 from tests.harness.network import Member, Network
 
 E = 10
@@ -129,6 +130,19 @@ def test_answers_to_heartbeats_from_before_a_suspension_give_no_lease() -> None:
     assert not reads_by_lease(leader)
     context = of_type(leader.tick(), MsgHeartbeat)[0].context
     leader.heard(2, context)
+    assert reads_by_lease(leader)
+
+
+def test_a_change_of_voters_ends_the_lease() -> None:
+    # The voters that granted it may no longer be a quorum.
+    leader = a_leader(**LEASE)
+    leader.heard(2, of_type(leader.tick(), MsgHeartbeat)[0].context)
+    assert reads_by_lease(leader)
+    leader.propose_change(v1(RemoveNode, 2))
+    leader.acknowledge_all()
+    assert leader.raft.prs.voter_ids() == {1, 3}
+    assert not reads_by_lease(leader)
+    leader.heard(3, of_type(leader.tick(), MsgHeartbeat)[0].context)
     assert reads_by_lease(leader)
 
 

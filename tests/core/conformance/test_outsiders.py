@@ -21,6 +21,8 @@ from raft.eraftpb import (
     MsgPropose,
     MsgRequestVote,
     MsgSnapshot,
+    MsgTimeoutNow,
+    RemoveNode,
 )
 from tests.core.conformance.members import shapes
 from tests.harness.builders import (
@@ -98,6 +100,27 @@ def test_an_outsider_is_followed_when_members_elect_no_leader() -> None:
     # If it is not, members can still be elected.
     follower.receive(MsgRequestVote, 3, term=6, index=1, log_term=1)
     assert follower.raft.vote == 3
+
+
+def test_a_learner_follows_an_outsider_when_its_leader_is_silent() -> None:
+    """It never campaigns, so it goes on naming that leader."""
+    learner = a_member(4, (1, 2, 3), (4,), check_quorum=True)
+    learner.receive(MsgHeartbeat, 2, term=2)
+    learner.tick(5 * learner.config.election_tick)
+    assert learner.raft.leader_id == 2
+    send_as_outsider(learner, CLAIMS[1])
+    assert (learner.term, learner.raft.leader_id) == (5, OUTSIDER)
+
+
+def test_an_outsider_cannot_depose_a_leader_that_leads_on_after_its_removal() -> None:
+    network = Network(1, 2, 3, check_quorum=True, step_down_on_removal=False)
+    leader = network.elect(1)
+    network.ignore(MsgTimeoutNow)
+    network.propose_change(1, v1(RemoveNode, 1))
+    network.tick(1, times=6 * leader.config.election_tick)
+    assert shapes(network) == {"(2 3)"}
+    assert send_as_outsider(leader, CLAIMS[1]) == []
+    assert (leader.role, leader.term) == ("Leader", 2)
 
 
 def test_a_node_without_a_configuration_keeps_an_active_leader() -> None:

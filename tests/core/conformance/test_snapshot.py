@@ -413,6 +413,15 @@ def test_a_snapshot_request_expires_after_an_election_timeout(
     assert network[2].data == [b"x", b"y"]
 
 
+def test_the_first_append_after_a_snapshot_request_has_expired_is_stored() -> None:
+    learner = a_member(4, (1, 2, 3), (4,))
+    learner.receive(MsgAppend, 2, term=2, index=1, log_term=1, entries=entries_of([2]), commit=2)
+    learner.node.request_snapshot(2)
+    learner.tick(learner.config.election_tick)
+    answer = only(learner.receive(MsgAppend, 2, index=2, log_term=2, entries=entries_of([2], 3)))
+    assert (answer.reject, answer.index, learner.last_index) == (False, 3, 3)
+
+
 def test_a_refused_snapshot_is_sent_again_after_the_next_heartbeat_answer() -> None:
     leader = a_compacted_leader()
     set_matched(leader, 2)
@@ -540,6 +549,17 @@ def test_an_acknowledgement_at_the_match_index_ends_probing() -> None:
     # The follower's log is empty, as probed: it gets a snapshot.
     progress = probing(leader, 0, 1)
     assert only(leader.receive(MsgAppendResponse, 2, index=0)).msg_type == MsgSnapshot
+
+
+@pytest.mark.parametrize(("matched", "state"), [(11, "Replicate"), (10, "Probe")])
+def test_a_repeated_acknowledgement_ends_probing_only_if_the_log_has_the_next_entry(
+    matched: int, state: str
+) -> None:
+    leader = a_compacted_leader()
+    assert leader.raft.raft_log.first_index() == 12
+    progress = probing(leader, matched, matched + 1)
+    leader.receive(MsgAppendResponse, 2, index=matched)
+    assert progress.state.name == state
 
 
 def test_a_snapshot_below_the_requested_index_is_not_installed() -> None:

@@ -353,6 +353,17 @@ def test_a_leader_that_leaves_sends_timeout_now_after_it_finalized_the_change(lo
     assert network[3].leads  # Without waiting for an election timeout.
 
 
+@pytest.mark.parametrize("successor", [2, 3])
+def test_a_successor_whose_transfer_timed_out_is_still_preferred(successor: int) -> None:
+    network = Network(1, 2, 3)
+    leader = network.elect(1)
+    network.ignore(MsgTimeoutNow)
+    network.propose_members(1, ([2, 3], []), successor=successor)
+    network.isolate(1)
+    leader.tick(leader.config.effective_transfer_ticks())
+    assert only(of_type(leader.acknowledge_all(), MsgTimeoutNow)).to == successor
+
+
 def test_the_time_limit_for_a_successor_is_configurable() -> None:
     network = Network(1, 2, 3, transfer_ticks=3)
     network.elect(1)

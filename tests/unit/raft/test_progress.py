@@ -201,6 +201,14 @@ def test_update_state() -> None:
         made.update_state(5)
 
 
+@pytest.mark.parametrize(("active", "silent_ticks"), [(True, 0), (False, 7)])
+def test_marking_a_follower_as_active_counts_as_an_answer(active: bool, silent_ticks: int) -> None:
+    made = progress()
+    made.silent_ticks = 7
+    made.recent_active = active
+    assert (made.is_active, made.silent_ticks) == (active, silent_ticks)
+
+
 def test_reset_keeps_the_commit_group_only() -> None:
     made = progress(ProgressState.Replicate, 5, 10, pending_request_snapshot=3)
     made.update_state(12, 9)

@@ -224,6 +224,7 @@ def test_quorum_recently_active_resets_the_activity() -> None:
 
 
 def test_names_of_the_crate() -> None:
+    assert ProgressSet.new().ids() == ()
     assert ProgressSet.with_capacity(3, 2).ids() == ()
     logger = NullLogger()
     assert ProgressSet.with_logger(logger).voter_ids() == frozenset()
