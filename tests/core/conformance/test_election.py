@@ -446,6 +446,29 @@ def test_the_heartbeat_interval_starts_with_the_election() -> None:
     assert of_type(leader.tick(), MsgHeartbeat)
 
 
+def test_a_deposed_leader_has_no_pending_membership_change() -> None:
+    leader = a_leader()
+    leader.propose_change(v1(AddNode, 4))
+    assert leader.raft.pending_conf_index == 3
+    leader.receive(MsgHeartbeat, 2, term=3)
+    assert leader.raft.pending_conf_index == 0
+
+
+@pytest.mark.parametrize("allowed", [False, True])
+def test_the_application_may_forbid_a_single_voter_to_lead(allowed: bool) -> None:
+    member = a_member(voters=[1])
+    member.raft.may_lead_alone = lambda: allowed
+    member.campaign()
+    assert (member.leads, member.term) == (allowed, 2 if allowed else 1)
+
+
+def test_the_application_is_not_asked_if_a_candidate_needs_other_votes() -> None:
+    member = a_member()
+    member.raft.may_lead_alone = lambda: False
+    member.campaign()
+    assert member.role == "Candidate"
+
+
 def test_become_follower_sets_term_and_leader() -> None:
     raft = a_member().raft
     raft.become_follower(9, 2)

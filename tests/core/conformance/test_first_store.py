@@ -314,6 +314,7 @@ def test_a_joint_change_of_an_earlier_release_needs_no_snapshot(changes):
     program.change(*changes)
     program.run(50)
     assert (program.voters(4), program.states[4], program.refusals) == ([1, 2, 3, 4], b"ab", [])
+    assert program.nodes[4].raft.prs.config_index == program.leader.raft.prs.config_index
 
 
 @pytest.mark.usefixtures("earlier_release")

@@ -39,6 +39,14 @@ from tests.harness.builders import (
 from tests.harness.network import Member
 
 
+def test_a_forbidden_campaign_for_rollback_leaves_both_quorums_in_force() -> None:
+    joint = ConfState(voters=[2, 3], voters_outgoing=[1], begin_index=1, config_index=1)
+    raft = a_member(conf_state=joint).raft
+    raft.may_lead_alone = lambda: False
+    assert not raft.hup(rollback=True)
+    assert not raft.prs.has_quorum({1})
+
+
 def test_rollback_and_finalize_exclude_each_other() -> None:
     network = joint_network()
     network[1].node.propose_rollback()

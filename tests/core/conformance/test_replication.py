@@ -493,6 +493,14 @@ def test_if_a_member_has_no_commit_group_all_members_must_have_the_entry() -> No
     assert leader.committed == 3
 
 
+def test_commit_groups_can_be_cleared() -> None:
+    raft = a_leader().raft
+    raft.assign_commit_groups([(1, 1), (2, 2)])
+    assert [progress.commit_group_id for _, progress in raft.prs.iter()] == [1, 2, 0]
+    raft.clear_commit_group()
+    assert [progress.commit_group_id for _, progress in raft.prs.iter()] == [0, 0, 0]
+
+
 def test_group_commit_is_consistent_only_at_a_leader_with_a_commit_of_its_own() -> None:
     assert a_member().raft.check_group_commit_consistent() is None
     fresh = a_member().lead(acknowledged=False)

@@ -228,6 +228,13 @@ def test_a_log_that_contains_the_last_entry_of_the_snapshot_is_kept() -> None:
     assert (member.committed, member.last_index) == (4, 5)
 
 
+def test_restore_tells_whether_the_log_was_replaced() -> None:
+    raft = a_member(terms=[1, 1]).raft
+    assert raft.restore(a_snapshot(2, 1)) is False
+    assert raft.restore(a_snapshot(9, 1, ((2, 3), ()))) is False
+    assert raft.restore(a_snapshot(9, 1)) is True
+
+
 def test_a_log_that_contradicts_the_snapshot_is_dropped() -> None:
     # Entries after the snapshot would have no valid predecessor (hashicorp/raft issue 697).
     member = a_member(terms=[1, 1, 1, 1, 1, 1], commit=2)

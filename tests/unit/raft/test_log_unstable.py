@@ -21,6 +21,15 @@ def unstable(*positions: tuple[int, int], snapshot: int = 0) -> Unstable:
     return log
 
 
+def test_entries_are_kept_while_a_snapshot_before_them_is_pending() -> None:
+    log = unstable((5, 1), (6, 1), snapshot=4)
+    log.hand_over(list(log.entries))
+    assert (log.offset, len(log)) == (5, 2)
+    log.stable_snap_to(4)
+    log.hand_over(list(log.entries))
+    assert (log.offset, len(log)) == (7, 0)
+
+
 def test_acknowledgements_of_replaced_entries_are_ignored() -> None:
     log = unstable((5, 1), (6, 1), (7, 1))
     log.truncate_and_append(entries((6, 2), (7, 2)))

@@ -216,7 +216,9 @@ def test_reset_keeps_the_commit_group_only() -> None:
     made.commit_group_id = 2
     made.update_committed(5)
     made.catch_up = CatchUp(12)
+    made.silent_ticks = 7
     made.reset(20)
+    assert made.silent_ticks == 0
     fresh = Progress(20, 256)
     fresh.commit_group_id = 2
     assert repr(made) == repr(fresh)
