@@ -21,7 +21,6 @@ from raft.eraftpb import (
     MsgPropose,
     MsgRequestVote,
     MsgSnapshot,
-    MsgTimeoutNow,
     RemoveNode,
 )
 from tests.core.conformance.members import shapes
@@ -115,7 +114,6 @@ def test_a_learner_follows_an_outsider_when_its_leader_is_silent() -> None:
 def test_an_outsider_cannot_depose_a_leader_that_leads_on_after_its_removal() -> None:
     network = Network(1, 2, 3, check_quorum=True, step_down_on_removal=False)
     leader = network.elect(1)
-    network.ignore(MsgTimeoutNow)
     network.propose_change(1, v1(RemoveNode, 1))
     network.tick(1, times=6 * leader.config.election_tick)
     assert shapes(network) == {"(2 3)"}
