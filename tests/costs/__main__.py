@@ -18,6 +18,7 @@ from pathlib import Path
 
 from raftd.process import memory
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
+from tests.costs.moves import sweep
 from tests.costs.rounds import CASES
 from tests.costs.search import Search, Trial, processor_time
 from tests.costs.states import State
@@ -29,6 +30,7 @@ def costliest(seed: int, options: argparse.Namespace) -> tuple[list[Trial], Stat
         state = State.draw(rng, Path(folder, "data"), options.cluster_version, options.scale)
         with closing(state):
             search = Search(state, processor_time(3 * options.aim), options.scale)
+            search.start_from(sweep(len(state.regions)))
             found = search.run(rng, options.trials, enough=2 * options.aim)[: options.shown]
             # Other programs disturb a measurement, and only ever lengthen it.
             found = [
@@ -45,7 +47,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.costs", description=__doc__)
     parser.add_argument("--first", type=int, default=1, help="the first seed")
     parser.add_argument("--seeds", type=int, default=20, help="how many states to draw")
-    parser.add_argument("--trials", type=int, default=150, help="requests for each state")
+    parser.add_argument("--trials", type=int, default=150, help="random requests for each state")
     parser.add_argument("--shown", type=int, default=3, help="requests to print for each state")
     parser.add_argument("--aim", type=float, default=0.4, help="seconds for a step")
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the size of states")
@@ -59,9 +61,8 @@ def main() -> int:
         costs.append(found[0].cost)
         print(f"seed {seed}", *state.regions, sep="\n  ")
         for each in found:
-            print(
-                f"  {each.cost * 1000:4.0f} ms  {each.request.family}: {each.outcome}", flush=True
-            )
+            what = f"{each.step} {each.request.family}: {each.outcome}"
+            print(f"  {each.cost * 1000:4.0f} ms  {what}", flush=True)
             if each.cost > options.aim:
                 print(f"           {each.request}")
     for name, case in CASES.items():

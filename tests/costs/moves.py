@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Iterator
 from dataclasses import dataclass, fields, replace
+from itertools import product
 
 from raftwire.proto import kv_pb2 as pb
 from tests.costs.states import ENTRY_BYTES_MAX, State
@@ -24,6 +26,8 @@ _CHOICES = {
 }
 _COMMANDS = ("operation", "operation", "in steps", "revoke", "compact", "deny", "allow")
 _PADDING = (0,) * 8 + (9000, 900_000)
+_PADDED = {"compare": b"\x0a\x00", "success": b"\x12\x00", "failure": b"\x1a\x00"}
+"""An empty part for each list of a transaction."""
 
 
 @dataclass(frozen=True)
@@ -113,8 +117,9 @@ class Request:
     Attributes:
         way: In the log, as a transaction or another command; or as a query, as a read of etcd's
             API in steps, or as a watch. All but a transaction use the first operation alone.
-        padding: Empty commands in the branch that is not taken, or names to deny or allow.
+        padding: Empty parts of a transaction, or names to deny or allow.
         unsaved: A command that was applied just before, and whose writes are still in memory.
+        padded: The list of a transaction that begins with the padding.
     """
 
     way: str
@@ -122,6 +127,7 @@ class Request:
     command: str
     padding: int
     unsaved: Operation | None
+    padded: str = "failure"
 
     @classmethod
     def draw(cls, rng: random.Random) -> Request:
@@ -147,7 +153,8 @@ class Request:
             delete = replace(Operation.draw(rng), kind="delete", repeat=1, returns="pairs")
             return replace(self, unsaved=None if self.unsaved else delete)
         if chance < 0.15:
-            return replace(self, padding=rng.choice(_PADDING), command=rng.choice(_COMMANDS))
+            padding, command, padded = map(rng.choice, (_PADDING, _COMMANDS, list(_PADDED)))
+            return replace(self, padding=padding, command=command, padded=padded)
         if chance < 0.35 and self.way == "txn":
             operations.insert(at, Operation.draw(rng))
         elif chance < 0.45 and len(operations) > 1:
@@ -162,7 +169,7 @@ class Request:
         command = pb.KvCommand()
         if self.way == "txn":
             left = ENTRY_BYTES_MAX - 2 * padding - 16
-            command.txn.MergeFromString(b"\x1a\x00" * padding)
+            command.txn.MergeFromString(_PADDED[self.padded] * padding)
             for operation in self.operations:
                 left = operation.add_to(command.txn, state, left)
         elif self.command == "revoke":
@@ -178,3 +185,26 @@ class Request:
         else:
             command = first.command(state)
         return command.SerializeToString()
+
+
+def sweep(regions: int) -> Iterator[Request]:
+    """Yield a transaction for each way of repeating an operation, and of padding.
+
+    Which requests a search climbs to depends on measured times, so it may miss these in one run.
+    """
+    plain = Operation("range", 490, 0, "region", False, None, 0, 0, 0, False, "pairs")
+    operations = (
+        replace(plain, kind="compare"),
+        replace(plain, kind="delete"),
+        replace(plain, returns="exact count"),
+        replace(plain, returns="exact count", descending=True),
+        replace(plain, returns="exact count", revision=-2),
+        replace(plain, limit=1),
+        replace(plain, limit=1, descending=True),
+    )
+    places = [(0, "all"), *product(range(regions), ("region", "slice", "gap"))]
+    for operation, (region, span) in product(operations, places):
+        yield Request("txn", (replace(operation, region=region, span=span),), "operation", 0, None)
+    for padded, span in product(_PADDED, ("key", "all")):
+        parts = replace(plain, kind="compare", span=span), replace(plain, repeat=1, span="key")
+        yield Request("txn", parts, "operation", max(_PADDING), None, padded)

@@ -8,13 +8,15 @@ import random
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 
 from raftd.etcd.keys import ANSWER_BYTES_MAX
 from raftd.service.prefix import confine
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
+from raftd.state_machine.kv import commands, parsing
+from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftwire import AdminError, admin
 from raftwire.proto import kv_pb2 as pb
 from tests.costs.moves import Request
@@ -76,11 +78,22 @@ def calls(most: int) -> Gauge:
     return measure
 
 
+def _forget_commands() -> None:
+    """Empty the caches of parsing: a step may be the first in which its node sees the command."""
+    for module in (commands, parsing):
+        for each in vars(module).values():
+            if hasattr(each, "cache_clear"):
+                each.cache_clear()
+
+
 @dataclass(order=True)
 class Trial:
+    """The cost of a request, which is that of its longest ``step``."""
+
     cost: float
     request: Request = field(compare=False)
     outcome: str = field(compare=False)
+    step: str = field(compare=False)
 
 
 class Search:
@@ -95,6 +108,11 @@ class Search:
         self._outcome = ""
         self.best: dict[str, Trial] = {}
 
+    def start_from(self, requests: Iterable[Request]) -> None:
+        """Try some requests, so that `run` can go on from the costliest."""
+        for request in requests:
+            self._note(self.trial(request))
+
     def run(self, rng: random.Random, trials: int, enough: float) -> list[Trial]:
         """Return the best trials, the costliest first; leave a family once it costs ``enough``."""
         tried: set[Request] = set()
@@ -105,33 +123,38 @@ class Search:
             best = self.best.get(request.family)
             if request not in tried and (best is None or best.cost < enough):
                 tried.add(request)
-                trial = self.trial(request)
-                self.best[request.family] = max(trial, best or trial)
+                self._note(self.trial(request))
         return sorted(self.best.values(), reverse=True)
+
+    def _note(self, trial: Trial) -> None:
+        family = trial.request.family
+        self.best[family] = max(trial, self.best.get(family, trial))
 
     def trial(self, request: Request, *, write: bool = False) -> Trial:
         """Return the cost of a request's longest step; with ``write`` its changes stay."""
-        state, cost, self._outcome = self._state, 0.0, "read"
+        state, longest, self._outcome = self._state, (0.0, ""), "read"
         if request.unsaved is not None:
             state.stage(request.unsaved.command(state).SerializeToString())
         gc.freeze()  # A collection would be charged for the objects of the search.
         try:
-            for step in self._steps(request, write):
-                cost = max(cost, self._gauge(step))
+            for name, step in self._steps(request, write):
+                _forget_commands()
+                longest = max(longest, (self._gauge(step), name))
         except TooLong:
-            cost, self._outcome = float("inf"), "interrupted"
+            longest, self._outcome = (float("inf"), name), "interrupted"
         finally:
             gc.unfreeze()
             state.roll_back()
-        return Trial(cost, request, self._outcome)
+        return Trial(longest[0], request, self._outcome, longest[1])
 
-    def _steps(self, request: Request, write: bool) -> Iterator[Callable[[], object]]:
+    def _steps(self, request: Request, write: bool) -> Iterator[tuple[str, Callable[[], object]]]:
         state, first = self._state, request.operations[0]
         if request.way in ("txn", "command"):
             command = request.entry(state, self._scale)
-            yield lambda: self._vet(command, remote=False)
-            yield lambda: self._vet(command, remote=True)
-            yield lambda: self._apply(command, saves=request.unsaved is None, write=write)
+            yield "checking", lambda: self._vet(command, remote=False)
+            yield "confining", lambda: self._vet(command, remote=True)
+            saves = request.unsaved is None
+            yield "applying", lambda: self._apply(command, saves=saves, write=write)
             return
         read = {"query": self._query, "steps": self._read, "watch": self._watch}[request.way]
         steps, left = read(first.range(state)), _STEPS_MAX
@@ -144,16 +167,18 @@ class Search:
                 left = 0
 
         while left:
-            yield step
+            yield "reading", step
 
     def _vet(self, command: bytes, *, remote: bool) -> None:
-        """Do what a node whose disk is full does with a command before it proposes it."""
+        """Do all that a node may do with a command before it proposes it."""
         machine = self._state.machine
         with contextlib.suppress(AdminError):
             if remote:
                 confine(admin.propose_request(command, None, "kv"), b"", "kv")
             else:
                 machine.recorded(command)
+            if self._state.applier.settings.cluster_version < CLUSTER_VERSION_MAX:
+                machine.cluster_version_needed(command)
             machine.frees_space(command)
 
     def _apply(self, command: bytes, *, saves: bool, write: bool) -> None:
