@@ -7,6 +7,7 @@ current command has the same bytes; ambiguous bytes are read as a current comman
 import re
 from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache
 from typing import Final, cast
 
 from raftd.state_machine.interface import CommandRefused
@@ -99,8 +100,10 @@ def translate(data: bytes) -> Parsed:
         return _compare_and_swap(_first_release(data).cas, command.scope), "old_cas", "txn"
     if kind == "delete_range" and (old := _first_release(data)).delete.prev_kv:
         return _delete(old.delete, command.scope), "old_delete", "delete_range"
-    if kind == "txn" and _is_old_range(wanted := _first_release(data).delete_range, command.txn):
-        return _delete_range(wanted, command.scope), "old_delete_range", "delete_range"
+    if kind == "txn":
+        wanted = _first_release(data).delete_range
+        if _is_old_range(data, wanted, command.txn):
+            return _delete_range(wanted, command.scope), "old_delete_range", "delete_range"
     return command, "", kind
 
 
@@ -113,19 +116,22 @@ def _first_release(
         raise not_a_command() from None
 
 
-def _is_old_range(wanted: pb.KvDeleteRange, txn: pb.KvTxn) -> bool:
+def _is_old_range(data: bytes, wanted: pb.KvDeleteRange, txn: pb.KvTxn) -> bool:
     """Return whether bytes that parse as both are a range to delete rather than a transaction."""
     if wanted.prefix:  # A number, where a transaction has a message.
         return True
-    if (compares := txn.compare) and compares[0].key:  # Decides most transactions at once.
+    if (compares := txn.compare) and compares[0].ListFields():  # Decides all valid transactions.
         return False
-    if not (wanted.key and wanted.range_end):
-        return False
+    return bool(wanted.key and wanted.range_end) and _has_only_empty_parts(bytes(data))
+
+
+@lru_cache(maxsize=1)  # A node reads a command several times before it proposes it.
+def _has_only_empty_parts(data: bytes) -> bool:
+    """Return whether no comparison or command of a transaction has a known field."""
+    txn = _parse(data).txn  # Parsing is faster than copying.
+    txn.DiscardUnknownFields()
     # There may be a million parts, too many to look at each: an empty one has two bytes.
-    known = pb.KvTxn()
-    known.CopyFrom(txn)
-    known.DiscardUnknownFields()
-    return known.ByteSize() == 2 * (len(compares) + len(txn.success) + len(txn.failure))
+    return txn.ByteSize() == 2 * (len(txn.compare) + len(txn.success) + len(txn.failure))
 
 
 def refuse_unreadable_txn(data: bytes, translated: pb.KvCommand, cluster_version: int) -> None:

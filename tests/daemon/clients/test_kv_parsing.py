@@ -61,6 +61,16 @@ READINGS = {
     "old range with a long length": (field(3, KEY + LONG_LENGTH), None),
     "old range out of order": (field(3, PADDED_TAG + KEY), None),
     "old range with a default": (field(3, KEY + b"\x18\x00"), None),
+    "old range of unknown fields": (field(3, field(1, b"xk") + field(2, b"hi")), OLD),
+    "comparison of all keys": (field(3, field(1, b"\x18\x01") + field(2, b"hi")), "txn"),
+    "known field in the middle": (
+        field(3, field(1, b"xk") + field(3, PUT) + field(2, b"hi")),
+        "txn",
+    ),
+    "known field in a later comparison": (
+        field(3, field(1, b"") + field(1, KEY) + field(1, b"xk") + field(2, b"hi")),
+        "txn",
+    ),
     "old range twice": (field(3, KEY) * 2, None),
 }
 
@@ -134,6 +144,16 @@ def test_small_fields_take_no_calls(pure):
     data = PUT + b"\x58\x00\x5a\x00" * 10_000 + ZERO_IN_GROUP
     assert calls_to_read(data) < 1000
     assert pure.submit(calls_to_read, data).result() < 1000
+
+
+@pytest.mark.parametrize(("first", "passes"), [(b"\x18\x01", 0), (b"", 1)], ids=["valid", "empty"])
+def test_the_parts_of_a_transaction_are_searched_for_known_fields_at_most_once(first, passes):
+    data = field(3, field(1, first) + field(1, KEY) + field(2, PUT) + field(3, b"") * 1000)
+    machine = KvMachine()
+    with cProfile.Profile() as profile:
+        machine.recorded(data), machine.cluster_version_needed(data), machine.frees_space(data)
+    calls = [each.callcount for each in profile.getstats() if "ByteSize" in str(each.code)]
+    assert sum(calls) == passes
 
 
 def value_put_by_first_release(data):
