@@ -70,7 +70,7 @@ DELETE = ranges_of(1, kind="delete")
 
 
 @pytest.mark.sample(4)
-@pytest.mark.parametrize("version", [2, 3])
+@pytest.mark.parametrize("version", [2, 3, 4])
 @pytest.mark.parametrize(
     ("keys", "costly"),
     [
@@ -139,12 +139,13 @@ def test_other_reads_do_not_make_a_long_one_begin_again(state_of, monkeypatch):
     assert more == [True] * 5 + [False]
 
 
-def test_the_cost_is_the_same_whatever_a_member_has_saved_or_cached(state_of):
-    """The hash pins the costs, which are part of the replicated format of cluster version 3."""
+@pytest.mark.parametrize(("version", "pinned"), [(3, "adb17b04e6fc0775"), (4, "515b67f2479d68f4")])
+def test_the_cost_is_the_same_whatever_a_member_has_saved_or_cached(state_of, version, pinned):
+    """The hash pins the costs, which are part of the replicated format of a cluster version."""
     keys = region(120, value_bytes=200, batch=25, scattered=True, fate="overwritten")
     found = []
     for saves in (True, False):
-        state, rng, costs = state_of(keys), random.Random(1), []
+        state, rng, costs = state_of(keys, version=version), random.Random(1), []
         state.machine.on_work.append(costs.append)
         for _ in range(80):
             operations = (replace(Operation.draw(rng), repeat=rng.choice((1, 7))) for _ in range(3))
@@ -154,7 +155,7 @@ def test_the_cost_is_the_same_whatever_a_member_has_saved_or_cached(state_of):
                 state.roll_back()
         found.append((costs, state.applier.digest))
     assert found[0] == found[1]
-    assert hashlib.sha256(repr(found[0][0]).encode()).hexdigest()[:16] == "adb17b04e6fc0775"
+    assert hashlib.sha256(repr(found[0][0]).encode()).hexdigest()[:16] == pinned
 
 
 def test_a_command_above_the_limit_is_refused_from_version_3_on(state_of, monkeypatch):

@@ -1,52 +1,76 @@
-"""The scans of one transaction, which cross each stretch of deleted keys only a few times.
+"""The scans of one transaction, which cross each stretch of deleted keys at most twice.
 
-A scan steps over deleted keys: in RocksDB until they are compacted away, in the write buffer until
-it is saved, and at an earlier revision over all keys created since. The first two differ between
-members, so no limit can count them, and a thousand ranges would step over them a thousand times.
+A scan steps over deleted and overwritten records: in RocksDB until they are compacted away, in the
+write buffer until it is saved, and at an earlier revision over all keys created since. The first
+two differ between members, so no limit can count them, and a thousand ranges would step over them
+a thousand times.
 """
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Final
 
 from raftd.state_machine.kv import work
-from raftd.state_machine.kv.records import KEY, KEY_END
 from raftd.state_machine.kv.revisions import Pair
 from raftwire.limits import MIB
 
 Source = Callable[[bytes, bytes, bool], Iterator[Pair]]
 """Yields the pairs of ``[start, end)``; from the last to the first if the flag is set."""
 
-_BEFORE_ALL: Final = (b"", b"")
-_AFTER_ALL: Final = (KEY_END, b"")
-
 _KEPT_BYTES_MAX: Final = 64 * MIB
+"""Beyond this, all pairs are forgotten. At an earlier revision it decides costs."""
 
-_OVERLAPS_MAX: Final = 3
-"""Ranges that may overlap earlier ones before neighbours are remembered. It decides costs."""
+
+class _Ranges:
+    """A set of keys, as the ends of disjoint ranges in order."""
+
+    def __init__(self) -> None:
+        self._ends: list[bytes] = []
+
+    def add(self, start: bytes, end: bytes) -> None:
+        first, last = bisect_left(self._ends, start), bisect_right(self._ends, end)
+        self._ends[first:last] = [key for key, at in ((start, first), (end, last)) if at % 2 == 0]
+
+    def first_part(self, start: bytes, end: bytes, reverse: bool) -> tuple[bytes, bytes, bool]:
+        """Return how far a scan stays inside of the set, or outside; and whether it is inside."""
+        ends = self._ends
+        if reverse:
+            at = bisect_left(ends, end)
+            start = max(start, ends[at - 1]) if at else start
+        else:
+            at = bisect_right(ends, start)
+            end = min(end, ends[at]) if at < len(ends) else end
+        return start, end, at % 2 == 1
+
+
+@dataclass(slots=True)
+class _Reading:
+    """A scan of the source, with the pairs that it has yielded so far."""
+
+    start: bytes
+    end: bytes
+    reverse: bool
+    pairs: list[Pair] = field(default_factory=list)
 
 
 class Scans:
-    """Scans a source that does not change, and remembers which pairs are neighbours in it.
+    """Scans a source that does not change, and never outside of the range that is asked for.
 
-    Args:
-        bounded: Look for neighbours, which may lie outside of a range, only once ranges overlap
-            repeatedly. Otherwise from the second range on, as below `BOUNDED_SCANS_VERSION`.
+    Most ranges overlap no earlier one, and nothing of them is kept. The others are answered from
+    memory, and the source fills in what is not there yet. A scan is not continued once the next
+    has begun.
     """
 
-    def __init__(self, source: Source, meter: work.Meter, *, bounded: bool) -> None:
+    def __init__(self, source: Source, meter: work.Meter) -> None:
         self._source, self._meter = source, meter
-        self._bounded = bounded
-        self._scanned: list[tuple[bytes, bytes]] = []  # Disjoint ranges, in order.
-        self._overlaps = 0
+        self._asked = _Ranges()
         self._forget()
 
     def _forget(self) -> None:
-        # By key: the pair after it, and the pair before it.
-        self._after: dict[bytes, Pair] = {}
-        self._before: dict[bytes, Pair] = {}
-        self._landed: set[bytes] = set()  # The keys at which scans have begun.
-        self._gaps: list[bytes] = []  # Some keys of `_before`, in order, to search by position.
+        self._known = _Ranges()
+        self._pairs: list[Pair] = []  # All that `_known` has, in order.
+        self._reading: _Reading | None = None
         self._kept_bytes = 0
 
     def scan(self, start: bytes, end: bytes, reverse: bool = False) -> Iterator[Pair]:
@@ -54,66 +78,47 @@ class Scans:
         if start >= end or end == start + b"\x00":
             return self._source(start, end, reverse)
         self._meter.add(work.SEEK)
-        if (self._bounded or not self._scanned) and self._admit(start, end):
-            return self._source(start, end, reverse)
-        return self._walk(start, end, reverse)
+        is_new = self._asked.first_part(start, end, reverse) == (start, end, False)
+        self._asked.add(start, end)
+        return self._source(start, end, reverse) if is_new else self._again(start, end, reverse)
 
-    def _admit(self, start: bytes, end: bytes) -> bool:
-        """Note a range; return whether the source may step over its deleted keys once more."""
-        scanned = self._scanned
-        at = bisect_left(scanned, (end, b""))
-        if at and scanned[at - 1][1] > start:
-            self._overlaps += 1
-            return self._overlaps <= _OVERLAPS_MAX
-        scanned.insert(at, (start, end))
-        return True
-
-    def _walk(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
-        pair, rest = self._seek(end if reverse else start, reverse)
-        while start <= pair[0] < end:
-            yield pair
-            following = (self._before if reverse else self._after).get(pair[0])
-            if following is None:
-                following, rest = self._step(pair, rest, reverse)
+    def _again(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
+        if (left := self._reading) is not None and left.pairs:
+            # Its reader had enough, so it is known up to its last pair.
+            last = left.pairs[-1][0]
+            left.start, left.end = (
+                (last, left.end) if left.reverse else (left.start, last + b"\x00")
+            )
+            self._keep(left)
+        while start < end:
+            low, high, is_known = self._known.first_part(start, end, reverse)
+            if is_known:
+                places = range(*self._places(low, high))
+                yield from map(self._pairs.__getitem__, reversed(places) if reverse else places)
             else:
-                rest = None
-            pair = following
+                yield from self._read(_Reading(low, high, reverse))
+            start, end = (start, low) if reverse else (high, end)
 
-    def _seek(self, position: bytes, reverse: bool) -> tuple[Pair, Iterator[Pair] | None]:
-        """Return the first pair from a position on, or the last before it, and what follows."""
-        at = bisect_left(self._gaps, position)
-        if at < len(self._gaps) and (low := self._before[self._gaps[at]])[0] < position:
-            return low if reverse else self._after[low[0]], None
-        rest = self._open(position, reverse)
-        pair = self._take(rest, reverse)
-        if pair[0] in self._landed:
-            # Two scans have begun in the same gap: find its other end, so that no third must.
-            other, _ = self._step(pair, None, not reverse)
-            insort(self._gaps, max(pair[0], other[0]))
-        self._landed.add(pair[0])
-        return pair, rest
+    def _read(self, reading: _Reading) -> Iterator[Pair]:
+        self._reading = reading
+        found = self._source(reading.start, reading.end, reading.reverse)
+        for pair in found:
+            self._kept_bytes += len(pair[0]) + len(pair[1])
+            if self._kept_bytes > _KEPT_BYTES_MAX:
+                self._forget()
+                reading.pairs.clear()
+                yield pair
+                yield from found
+                return
+            reading.pairs.append(pair)
+            yield pair
+        self._keep(reading)
 
-    def _step(
-        self, pair: Pair, rest: Iterator[Pair] | None, reverse: bool
-    ) -> tuple[Pair, Iterator[Pair]]:
-        """Read the neighbour of a pair, from ``rest`` if that has just yielded the pair."""
-        if rest is None:
-            self._meter.add(work.SEEK)
-            rest = self._open(pair[0] if reverse else max(KEY, pair[0] + b"\x00"), reverse)
-        other = self._take(rest, reverse)
-        low, high = (other, pair) if reverse else (pair, other)
-        self._after[low[0]], self._before[high[0]] = high, low
-        return other, rest
+    def _keep(self, reading: _Reading) -> None:
+        first, end = self._places(reading.start, reading.end)
+        self._pairs[first:end] = reversed(reading.pairs) if reading.reverse else reading.pairs
+        self._known.add(reading.start, reading.end)
+        self._reading = None
 
-    def _open(self, position: bytes, reverse: bool) -> Iterator[Pair]:
-        """Scan beyond the range, up to the next pair."""
-        return self._source(*((KEY, position) if reverse else (position, KEY_END)), reverse)
-
-    def _take(self, rest: Iterator[Pair], reverse: bool) -> Pair:
-        pair = next(rest, _BEFORE_ALL if reverse else _AFTER_ALL)
-        size = len(pair[0]) + len(pair[1])
-        self._meter.add(size)
-        self._kept_bytes += size
-        if self._kept_bytes > _KEPT_BYTES_MAX:
-            self._forget()
-        return pair
+    def _places(self, start: bytes, end: bytes) -> tuple[int, int]:
+        return bisect_left(self._pairs, (start, b"")), bisect_left(self._pairs, (end, b""))

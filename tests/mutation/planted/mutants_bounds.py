@@ -30,7 +30,17 @@ _plant(
     "transaction-past-its-ranges",
     "from its second range on, a transaction reads up to the next pair",
     f"{_ROUNDS}a_transaction_reads_no_pair_outside_of_its_ranges",
-    ("raftd.state_machine.kv.scans:Scans.scan", "self._bounded or ", ""),
+    (
+        "raftd.state_machine.kv.txn:Transaction._scans",
+        "self._version >= BOUNDED_SCANS_VERSION",
+        "False",
+    ),
+)
+_plant(
+    "overlaps-read-again",
+    "each range of a transaction steps over the same deleted keys",
+    "tests/costs/test_scans.py::test_a_transaction_scans_a_deleted_range_twice",
+    ("raftd.state_machine.kv.scans:Scans.scan", "if is_new else", "if True else"),
 )
 _plant(
     "turn-by-cost-alone",

@@ -1,0 +1,106 @@
+"""The ranges of a transaction yield what the store has, and read no part of it more than twice."""
+
+import collections
+import random
+from contextlib import closing
+from dataclasses import replace
+from itertools import islice
+
+import pytest
+
+from raftd.state_machine.kv import scans, work
+from raftwire import kv
+from raftwire.proto import kv_pb2 as pb
+from tests.costs.moves import Operation, Request
+from tests.costs.states import Region, State
+from tests.unit.raftd.builders import proposal
+
+KEYS = sorted(
+    bytes([letter]) + end for letter in b"abcdefgh" for end in (b"", b"\0", b"\0\0", b"x")
+)
+
+
+class Source:
+    """Some of `KEYS`. It counts how often a scan has come past each of them, present or not."""
+
+    def __init__(self, rng):
+        share = rng.random()
+        self.pairs = {key: rng.randbytes(rng.randint(0, 9)) for key in KEYS if rng.random() < share}
+        self.crossed = collections.Counter()
+
+    def __call__(self, start, end, reverse):
+        for key in reversed(KEYS) if reverse else KEYS:
+            if start <= key < end:
+                self.crossed[key] += 1
+                if key in self.pairs:
+                    yield key, self.pairs[key]
+
+
+def scan_at_random(rng, source, count):
+    scanner = scans.Scans(source, work.Meter(lambda cost: None))
+    for _ in range(count):
+        start, end = sorted(rng.sample(KEYS, 2))
+        if end == start + b"\0":  # One key is looked up, which steps over nothing.
+            continue
+        reverse, limit, before = rng.random() < 0.5, rng.choice((0, 1, 2, 99)), +source.crossed
+        found = list(islice(scanner.scan(start, end, reverse), limit))
+        inside = [pair for pair in source.pairs.items() if start <= pair[0] < end]
+        assert found == sorted(inside, reverse=reverse)[:limit]
+        assert all(start <= key < end for key in source.crossed - before)
+
+
+def test_no_key_is_crossed_more_than_twice(rng):
+    most = 0
+    for _ in range(300):
+        source = Source(rng)
+        scan_at_random(rng, source, 30)
+        most = max(most, *source.crossed.values(), 0)
+    assert most == 2
+
+
+@pytest.mark.parametrize("kept", [0, 10, 40])
+def test_scans_stay_right_when_pairs_are_forgotten(rng, monkeypatch, kept):
+    monkeypatch.setattr(scans, "_KEPT_BYTES_MAX", kept)
+    sources = [Source(rng) for _ in range(100)]
+    for source in sources:
+        scan_at_random(rng, source, 30)
+    assert any(count > 2 for source in sources for count in source.crossed.values())
+
+
+@pytest.mark.parametrize("descending", [False, True])
+def test_a_transaction_scans_a_deleted_range_twice(tmp_path, monkeypatch, descending):
+    fates = {b"a": "kept", b"b": "deleted", b"c": "kept"}
+    regions = [Region(name, 10, 8, 0, 10, False, False, fate) for name, fate in fates.items()]
+    with closing(State(tmp_path / "data", regions, 4)) as state:
+        starts, scan = [], state.applier.reader.scan
+        monkeypatch.setattr(
+            state.applier.reader,
+            "scan",
+            lambda start, end, **options: starts.append(start[1:]) or scan(start, end, **options),
+        )
+        look = pb.KvCommand(range={"key": b"b", "prefix": True, "descending": descending})
+        assert state.stage(kv.txn([], [look.SerializeToString()] * 20)) == "applied"
+        assert starts == [b"b", b"b"]
+
+
+def test_transactions_have_the_results_of_cluster_version_3(tmp_path, rng):
+    regions = [
+        Region(b"b", 40, 8, 20, 7, True, False, "overwritten"),
+        Region(b"d", 40, 8, 0, 9, False, False, "deleted"),
+        Region(b"f", 40, 8, 0, 40, False, False, "kept"),
+    ]
+    seed, results = rng.getrandbits(64), []
+    for version in (3, 4):
+        rng, found = random.Random(seed), []
+        with closing(State(tmp_path / str(version), regions, version)) as state:
+            for _ in range(150):
+                drawn = [replace(Operation.draw(rng), repeat=rng.choice((1, 5))) for _ in range(4)]
+                command = Request("txn", tuple(drawn), "", 0, None).entry(state, 1)
+                entry = proposal(state.applier.index + 1, command)
+                found += [
+                    each.result for each in state.applier.stage(state.store.new_batch(), [entry])
+                ]
+                state.roll_back()
+        results.append(found)
+    assert results[0] == results[1]
+    assert len(set(results[0])) > 30
