@@ -15,7 +15,7 @@ from itertools import islice
 from raftd.etcd.keys import ANSWER_BYTES_MAX
 from raftd.service.prefix import confine
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
-from raftd.state_machine.kv import commands, parsing
+from raftd.state_machine.kv import parsing
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftwire import AdminError, admin
 from raftwire.proto import kv_pb2 as pb
@@ -78,14 +78,6 @@ def calls(most: int) -> Gauge:
     return measure
 
 
-def _forget_commands() -> None:
-    """Empty the caches of parsing: a step may be the first in which its node sees the command."""
-    for module in (commands, parsing):
-        for each in vars(module).values():
-            if hasattr(each, "cache_clear"):
-                each.cache_clear()
-
-
 @dataclass(order=True)
 class Trial:
     """The cost of a request, which is that of its longest ``step``."""
@@ -138,7 +130,7 @@ class Search:
         gc.freeze()  # A collection would be charged for the objects of the search.
         try:
             for name, step in self._steps(request, write):
-                _forget_commands()
+                parsing._known_fields.cache_clear()  # Its node may see the command only now.
                 longest = max(longest, (self._gauge(step), name))
         except TooLong:
             longest, self._outcome = (float("inf"), name), "interrupted"

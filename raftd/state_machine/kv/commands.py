@@ -7,7 +7,6 @@ current command has the same bytes; ambiguous bytes are read as a current comman
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
 from typing import Final, cast
 
 from raftd.state_machine.interface import CommandRefused
@@ -80,8 +79,12 @@ def parse_command(data: bytes) -> pb.KvCommand:
     return translate(data)[0]
 
 
-def translate(data: bytes) -> Parsed:
-    """Read a command of any release."""
+def translate(data: bytes, cluster_version: int = UNREADABLE_TXN_VERSION) -> Parsed:
+    """Read a command of any release.
+
+    Only applying needs the cluster version. Without it, bytes with too many parts to look at are
+    a transaction, about which the checks of a proposal assume the worst.
+    """
     try:
         command = _parse(data)
     except PARSE_ERRORS:
@@ -102,7 +105,7 @@ def translate(data: bytes) -> Parsed:
         return _delete(old.delete, command.scope), "old_delete", "delete_range"
     if kind == "txn":
         wanted = _first_release(data).delete_range
-        if _is_old_range(data, wanted, command.txn):
+        if _is_old_range(data, wanted, command.txn, cluster_version):
             return _delete_range(wanted, command.scope), "old_delete_range", "delete_range"
     return command, "", kind
 
@@ -116,22 +119,21 @@ def _first_release(
         raise not_a_command() from None
 
 
-def _is_old_range(data: bytes, wanted: pb.KvDeleteRange, txn: pb.KvTxn) -> bool:
+def _is_old_range(data: bytes, wanted: pb.KvDeleteRange, txn: pb.KvTxn, version: int) -> bool:
     """Return whether bytes that parse as both are a range to delete rather than a transaction."""
     if wanted.prefix:  # A number, where a transaction has a message.
         return True
-    if (compares := txn.compare) and compares[0].ListFields():  # Decides all valid transactions.
+    if (compares := txn.compare) and compares[0].ListFields():  # Decides most transactions at once.
         return False
-    return bool(wanted.key and wanted.range_end) and _has_only_empty_parts(bytes(data))
-
-
-@lru_cache(maxsize=1)  # A node reads a command several times before it proposes it.
-def _has_only_empty_parts(data: bytes) -> bool:
-    """Return whether no comparison or command of a transaction has a known field."""
-    txn = _parse(data).txn  # Parsing is faster than copying.
-    txn.DiscardUnknownFields()
+    if not (wanted.key and wanted.range_end):
+        return False
+    parts = len(compares) + len(txn.success) + len(txn.failure)
+    if parts > BRANCHES_OPERATIONS_MAX and version >= UNREADABLE_TXN_VERSION:
+        return False  # Both readings are refused; this one for its empty first comparison.
     # There may be a million parts, too many to look at each: an empty one has two bytes.
-    return txn.ByteSize() == 2 * (len(txn.compare) + len(txn.success) + len(txn.failure))
+    known = _parse(data).txn  # Parsing is faster than copying.
+    known.DiscardUnknownFields()
+    return known.ByteSize() == 2 * parts
 
 
 def refuse_unreadable_txn(data: bytes, translated: pb.KvCommand, cluster_version: int) -> None:

@@ -130,11 +130,14 @@ class KvMachine(BufferedStateMachine, LeaseHolder):
 
     def apply(self, context: ApplyContext, command: bytes) -> bytes:
         """Carry out a ``KvCommand``; return a ``KvResult``."""
-        current = context.settings.cluster_version >= KV_COMMANDS_VERSION
-        parsed, form, kind = translate(command) if current else parse_version_1(command)
+        cluster_version = context.settings.cluster_version
+        current = cluster_version >= KV_COMMANDS_VERSION
+        parsed, form, kind = (
+            translate(command, cluster_version) if current else parse_version_1(command)
+        )
         if kind != "put" or (put := parsed.put).prev_kv or put.ignore_value or put.ignore_lease:
             if form == "old_delete_range":
-                commands.refuse_unreadable_txn(command, parsed, context.settings.cluster_version)
+                commands.refuse_unreadable_txn(command, parsed, cluster_version)
             in_steps = kind == "lease_revoke" or (
                 kind == "delete_range" and _in_steps(parsed, context)
             )

@@ -13,11 +13,18 @@ import pytest
 
 from raftd.legacy.kv import OldKv
 from raftd.service.prefix import confine
+from raftd.state_machine.applier import ApplyOutcome
 from raftd.state_machine.interface import CommandRefused
 from raftd.state_machine.kv import KvMachine
-from raftd.state_machine.kv.commands import parse_version_1, translate
+from raftd.state_machine.kv.commands import (
+    BRANCHES_OPERATIONS_MAX,
+    parse_version_1,
+    recorded_at,
+    translate,
+)
 from raftd.state_machine.kv.parsing import parser
 from raftd.state_machine.kv.ranges import watched
+from raftd.storage.cluster_settings import ClusterSettings
 from raftwire import AdminError, Client, LocalError, admin, compat, kv
 from raftwire.encoding import varint
 from raftwire.errors import MessageError
@@ -26,6 +33,7 @@ from raftwire.proto.admin_pb2 import MemberChangeRequest
 from raftwire.proto.kv_pb2 import KvCommand, KvCommandV0
 from tests.etcd.replay import Context
 from tests.harness.secured import Secured
+from tests.unit.raftd.state_machine.kv_bench import Bench
 
 PUT, KEY = kv.put("k", "v"), b"\x0a\x01k"
 ZERO_IN_GROUP = b"\x5b\x00\x00\x5c"
@@ -146,14 +154,32 @@ def test_small_fields_take_no_calls(pure):
     assert pure.submit(calls_to_read, data).result() < 1000
 
 
-@pytest.mark.parametrize(("first", "passes"), [(b"\x18\x01", 0), (b"", 1)], ids=["valid", "empty"])
-def test_the_parts_of_a_transaction_are_searched_for_known_fields_at_most_once(first, passes):
-    data = field(3, field(1, first) + field(1, KEY) + field(2, PUT) + field(3, b"") * 1000)
+def padded_old_range(parts):
+    """Return a delete of 0.1a from "hi" to "xk", which has empty parts as a transaction."""
+    return field(3, field(1, b"") * (parts - 2) + field(1, b"hi") + field(2, b"xk"))
+
+
+@pytest.mark.parametrize("first", [b"\x18\x01", b""], ids=["all keys", "empty"])
+def test_the_checks_of_a_proposal_do_not_walk_through_a_long_transaction(first):
+    data = field(3, field(1, first) + field(1, KEY) + field(2, PUT) + field(3, b"") * 20_000)
     machine = KvMachine()
     with cProfile.Profile() as profile:
-        machine.recorded(data), machine.cluster_version_needed(data), machine.frees_space(data)
-    calls = [each.callcount for each in profile.getstats() if "ByteSize" in str(each.code)]
-    assert sum(calls) == passes
+        found = machine.recorded(data), machine.cluster_version_needed(data)
+        assert (*found, machine.frees_space(data)) == ("kv_txn", 2, False)
+    assert not [each for each in profile.getstats() if "ByteSize" in str(each.code)]
+
+
+@pytest.mark.parametrize("parts", [3, BRANCHES_OPERATIONS_MAX, BRANCHES_OPERATIONS_MAX + 1])
+@pytest.mark.parametrize("version", [2, 3, 4])
+def test_a_padded_old_range_deletes_below_version_4_and_is_audited(version, parts):
+    bench, data = Bench(ClusterSettings(cluster_version=version)), padded_old_range(parts)
+    bench.result(PUT)
+    if version < 4:
+        assert bench.result(data).deleted == 1
+        assert recorded_at(data, version)
+    else:
+        assert bench.run(data)[0].outcome is ApplyOutcome.REFUSED
+        assert bench.get(b"k") is not None
 
 
 def value_put_by_first_release(data):
