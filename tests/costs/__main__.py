@@ -14,11 +14,13 @@ import random
 import sys
 import tempfile
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from raftd.process import memory
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from tests.costs.moves import sweep
+from tests.costs.pace import Pace
 from tests.costs.rounds import CASES
 from tests.costs.search import Search, Trial, processor_time
 from tests.costs.states import State
@@ -43,6 +45,11 @@ def costliest(seed: int, options: argparse.Namespace) -> tuple[list[Trial], Stat
             return sorted(found, reverse=True), state
 
 
+def longest_round(name: str, scale: float) -> float:
+    with tempfile.TemporaryDirectory() as folder:
+        return asyncio.run(CASES[name](Path(folder), scale))
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.costs", description=__doc__)
     parser.add_argument("--first", type=int, default=1, help="the first seed")
@@ -55,9 +62,10 @@ def main() -> int:
     options = parser.parse_args()
     memory.set_up()  # The daemon's garbage collector.
     logging.disable(logging.WARNING)
-    costs = []
+    costs, pace = [], Pace()
     for seed in range(options.first, options.first + options.seeds):
         found, state = costliest(seed, options)
+        pace.is_disturbed()  # It learns the full speed of this processor.
         costs.append(found[0].cost)
         print(f"seed {seed}", *state.regions, sep="\n  ")
         for each in found:
@@ -65,9 +73,8 @@ def main() -> int:
             print(f"  {each.cost * 1000:4.0f} ms  {what}", flush=True)
             if each.cost > options.aim:
                 print(f"           {each.request}")
-    for name, case in CASES.items():
-        with tempfile.TemporaryDirectory() as folder:
-            costs.append(asyncio.run(case(Path(folder), options.scale)))
+    for name in CASES:
+        costs.append(pace.on_idle_core(partial(longest_round, name, options.scale), options.aim))
         print(f"{costs[-1] * 1000:6.0f} ms  {name}", flush=True)
     above = sum(cost > options.aim for cost in costs)
     print(f"the costliest step took {max(costs) * 1000:.0f} ms; {above} cases are above the aim")
