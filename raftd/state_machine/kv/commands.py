@@ -82,8 +82,8 @@ def parse_command(data: bytes) -> pb.KvCommand:
 def translate(data: bytes, cluster_version: int = UNREADABLE_TXN_VERSION) -> Parsed:
     """Read a command of any release.
 
-    Only applying needs the cluster version. Without it, bytes with too many parts to look at are
-    a transaction, about which the checks of a proposal assume the worst.
+    From `UNREADABLE_TXN_VERSION` on, ambiguous bytes with too many parts to look at are refused.
+    Applying and auditing pass the cluster version; other checks then assume the worst.
     """
     try:
         command = _parse(data)
@@ -129,7 +129,7 @@ def _is_old_range(data: bytes, wanted: pb.KvDeleteRange, txn: pb.KvTxn, version:
         return False
     parts = len(compares) + len(txn.success) + len(txn.failure)
     if parts > BRANCHES_OPERATIONS_MAX and version >= UNREADABLE_TXN_VERSION:
-        return False  # Both readings are refused; this one for its empty first comparison.
+        raise _unreadable_txn()  # It is no valid delete, and it has lost its first comparison.
     # There may be a million parts, too many to look at each: an empty one has two bytes.
     known = _parse(data).txn  # Parsing is faster than copying.
     known.DiscardUnknownFields()
@@ -151,16 +151,20 @@ def refuse_unreadable_txn(data: bytes, translated: pb.KvCommand, cluster_version
     is_too_deep = end.startswith(TXN_TAG) and end.count(TXN_TAG) >= KV_TXN_DEPTH_MAX
     has_more_fields = data != pb.KvCommandV0(delete_range=wanted).SerializeToString()
     if ends_with_command or is_too_deep or has_more_fields or _begins_as_txn(wanted.key, end):
-        raise refused(
-            Reason.INVALID,
-            f"this transaction is malformed, or is nested more than {KV_TXN_DEPTH_MAX} deep",
-        )
+        raise _unreadable_txn()
+
+
+def _unreadable_txn() -> CommandRefused:
+    return refused(
+        Reason.INVALID,
+        f"this transaction is malformed, or is nested more than {KV_TXN_DEPTH_MAX} deep",
+    )
 
 
 def read_for_audit(data: bytes, cluster_version: int) -> Parsed | None:
     """Read a proposal; None if it is refused as no command, or by `refuse_unreadable_txn`."""
     try:
-        command, form, kind = translate(data)
+        command, form, kind = translate(data, cluster_version)
         if form == "old_delete_range":
             refuse_unreadable_txn(data, command, cluster_version)
     except CommandRefused:

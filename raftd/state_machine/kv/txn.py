@@ -15,7 +15,6 @@ from raftd.state_machine.interface import ApplyContext, CommandRefused
 from raftd.state_machine.kv import work
 from raftd.state_machine.kv.kinds import known_at
 from raftd.state_machine.kv.leased_keys import LeasedKeys
-from raftd.state_machine.kv.neighbours import NeighbourScans
 from raftd.state_machine.kv.ranges import (
     SORT_KEYS,
     answer_too_large,
@@ -137,8 +136,8 @@ class Transaction:
         self._previous_bytes = 0
         self._puts: list[bytes] = []
         self._deleted_spans: list[tuple[bytes, bytes]] = []
-        self._stored_scans: Source | None = None
-        self._pasts: dict[int, tuple[Rewind, Source]] = {}  # By revision.
+        self._stored_scans: Scans | None = None
+        self._pasts: dict[int, tuple[Rewind, Scans]] = {}  # By revision.
         # Usage of the limits.
         self._commands = self._keys = self._range_keys = self._read_bytes = self._answer_bytes = 0
         self._undone = self._undone_bytes = 0
@@ -320,14 +319,13 @@ class Transaction:
     # -- three states: before the transaction, with its changes so far, at an earlier revision ---
 
     @property
-    def _stored(self) -> Source:
+    def _stored(self) -> Scans:
         if self._stored_scans is None:
             self._stored_scans = self._scans(partial(scan, self._context))
         return self._stored_scans
 
-    def _scans(self, source: Source) -> Source:
-        kind = Scans if self._version >= BOUNDED_SCANS_VERSION else NeighbourScans
-        return kind(source, self._meter).scan
+    def _scans(self, source: Source) -> Scans:
+        return Scans(source, self._meter, bounded=self._version >= BOUNDED_SCANS_VERSION)
 
     def _get(self, key: bytes) -> bytes | None:
         """Return the record of a stored key with the changes so far, or None."""
@@ -338,7 +336,7 @@ class Transaction:
 
     def _scan(self, start: bytes, end: bytes, reverse: bool = False) -> Iterator[Pair]:
         """Yield the pairs of a range with the changes so far."""
-        stored, changes = self._stored(start, end, reverse), self._changes
+        stored, changes = self._stored.scan(start, end, reverse), self._changes
         if not changes:
             return stored
         if self._deleted_spans:
@@ -357,13 +355,13 @@ class Transaction:
         """Yield the pairs of a range at a revision before this transaction."""
         if revision not in self._pasts:
             self._pasts[revision] = self._go_back_to(revision)
-        rewind, past = self._pasts[revision]
-        for pair in past(start, end, reverse):
+        rewind, scans = self._pasts[revision]
+        for pair in scans.scan(start, end, reverse):
             if not pair[1]:
                 raise not_kept(rewind, pair[0])
             yield pair
 
-    def _go_back_to(self, revision: int) -> tuple[Rewind, Source]:
+    def _go_back_to(self, revision: int) -> tuple[Rewind, Scans]:
         store, stored, meter = self._store, self._stored, self._meter
         newest = store.revision
         check_revision(store.history, revision, newest)
@@ -381,7 +379,7 @@ class Transaction:
 
         def source(start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
             earlier = earlier_pairs(rewind, newest, start, end, reverse)
-            for key, record in overlay(stored(start, end, reverse), earlier, reverse):
+            for key, record in overlay(stored.scan(start, end, reverse), earlier, reverse):
                 if record is None:
                     meter.add(work.SKIP + len(key))
                 else:
@@ -411,7 +409,7 @@ class Transaction:
             if record := self._get_stored(start):
                 yield start, record
             return
-        for pair in self._stored(start, end, False):
+        for pair in self._stored.scan(start, end):
             self._keys += 1
             if self._keys > DELETE_KEYS_MAX:
                 raise _too_many_keys(DELETE_KEYS_MAX, verb)

@@ -31,7 +31,7 @@ class Version1Transaction(Transaction):
             for _ in self._scan_stored(*bounds, "changed"):
                 pass
         else:
-            for pair in islice(self._stored(*bounds, False), max(self._looks_left, 1)):
+            for pair in islice(self._stored.scan(*bounds), max(self._looks_left, 1)):
                 self._looks_left -= 1
                 self._charge_read(*pair)
         page.SetInParent()

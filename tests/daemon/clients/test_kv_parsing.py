@@ -19,6 +19,7 @@ from raftd.state_machine.kv import KvMachine
 from raftd.state_machine.kv.commands import (
     BRANCHES_OPERATIONS_MAX,
     parse_version_1,
+    read_for_audit,
     recorded_at,
     translate,
 )
@@ -164,8 +165,9 @@ def test_the_checks_of_a_proposal_do_not_walk_through_a_long_transaction(first):
     data = field(3, field(1, first) + field(1, KEY) + field(2, PUT) + field(3, b"") * 20_000)
     machine = KvMachine()
     with cProfile.Profile() as profile:
-        found = machine.recorded(data), machine.cluster_version_needed(data)
-        assert (*found, machine.frees_space(data)) == ("kv_txn", 2, False)
+        recorded_at(data, 4)
+        machine.cluster_version_needed(data)
+        assert not machine.frees_space(data)
     assert not [each for each in profile.getstats() if "ByteSize" in str(each.code)]
 
 
@@ -176,10 +178,17 @@ def test_a_padded_old_range_deletes_below_version_4_and_is_audited(version, part
     bench.result(PUT)
     if version < 4:
         assert bench.result(data).deleted == 1
-        assert recorded_at(data, version)
+        assert recorded_at(data, version) == "kv_delete_range"
+        assert read_for_audit(data, version)[0].delete_range.range_end == b"xk"
     else:
         assert bench.run(data)[0].outcome is ApplyOutcome.REFUSED
         assert bench.get(b"k") is not None
+
+
+def test_a_long_transaction_that_was_an_old_range_is_refused_without_a_comparison_too():
+    data = padded_old_range(2) + kv.lease_grant(1, 1) + field(3, field(3, b"") * 20_000)
+    assert not KvCommand.FromString(data).txn.compare
+    assert b"malformed" in Bench(ClusterSettings(cluster_version=4)).run(data)[0].result
 
 
 def value_put_by_first_release(data):
