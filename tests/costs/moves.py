@@ -58,6 +58,8 @@ class Operation:
         region = state.regions[self.region % len(state.regions)]
         place = self.repeat - 1 - number if self.backwards else number
         first, end = (region.count * each // self.repeat for each in (place, place + 1))
+        if self.span == "rest" and self.kind == "put":  # A new key, where such a range begins.
+            return {"key": region.key(first) + b"!%d" % number}
         if self.span == "key" or self.kind == "put":
             return {"key": region.key(max(first, place))}
         return {
@@ -65,6 +67,7 @@ class Operation:
             "half": {"key": region.prefix, "range_end": region.key(region.count // 2)},
             "all": {"prefix": True},
             "slice": {"key": region.key(first), "range_end": region.key(end)},
+            "rest": {"key": region.key(first) + b"!", "range_end": region.key(region.count)},
             "gap": {"key": region.key(first) + b"!", "prefix": True},
         }[self.span]
 
@@ -202,9 +205,12 @@ def sweep(regions: int) -> Iterator[Request]:
         replace(plain, limit=1),
         replace(plain, limit=1, descending=True),
     )
-    places = [(0, "all"), *product(range(regions), ("region", "slice", "gap"))]
+    places = [(0, "all"), *product(range(regions), ("region", "slice", "gap", "rest"))]
     for operation, (region, span) in product(operations, places):
         yield Request("txn", (replace(operation, region=region, span=span),), "operation", 0, None)
+    for region in range(regions):
+        rest = replace(plain, region=region, span="rest", limit=1)
+        yield Request("txn", (replace(rest, kind="put"), rest), "operation", 0, None)
     for padded, span in product(_PADDED, ("key", "all")):
         parts = replace(plain, kind="compare", span=span), replace(plain, repeat=1, span="key")
         yield Request("txn", parts, "operation", max(_PADDING), None, padded)

@@ -15,7 +15,7 @@ from itertools import islice
 from raftd.etcd.keys import ANSWER_BYTES_MAX
 from raftd.service.prefix import confine
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted
-from raftd.state_machine.kv import parsing
+from raftd.state_machine.kv import commands, parsing
 from raftd.storage.cluster_settings import CLUSTER_VERSION_MAX
 from raftwire import AdminError, admin
 from raftwire.proto import kv_pb2 as pb
@@ -163,13 +163,13 @@ class Search:
 
     def _vet(self, command: bytes, *, remote: bool) -> None:
         """Do all that a node may do with a command before it proposes it."""
-        machine = self._state.machine
+        machine, version = self._state.machine, self._state.applier.settings.cluster_version
         with contextlib.suppress(AdminError):
             if remote:
                 confine(admin.propose_request(command, None, "kv"), b"", "kv")
             else:
-                machine.recorded(command)
-            if self._state.applier.settings.cluster_version < CLUSTER_VERSION_MAX:
+                commands.recorded_at(command, version)
+            if version < CLUSTER_VERSION_MAX:
                 machine.cluster_version_needed(command)
             machine.frees_space(command)
 

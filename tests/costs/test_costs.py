@@ -139,7 +139,7 @@ def test_other_reads_do_not_make_a_long_one_begin_again(state_of, monkeypatch):
     assert more == [True] * 5 + [False]
 
 
-@pytest.mark.parametrize(("version", "pinned"), [(3, "adb17b04e6fc0775"), (4, "515b67f2479d68f4")])
+@pytest.mark.parametrize(("version", "pinned"), [(3, "adb17b04e6fc0775"), (4, "3484c73a0d7d9040")])
 def test_the_cost_is_the_same_whatever_a_member_has_saved_or_cached(state_of, version, pinned):
     """The hash pins the costs, which are part of the replicated format of a cluster version."""
     keys = region(120, value_bytes=200, batch=25, scattered=True, fate="overwritten")

@@ -1,7 +1,6 @@
 """The ranges of a transaction yield what the store has, and read no part of it more than twice."""
 
 import collections
-import random
 from contextlib import closing
 from dataclasses import replace
 from itertools import islice
@@ -83,24 +82,55 @@ def test_a_transaction_scans_a_deleted_range_twice(tmp_path, monkeypatch, descen
         assert starts == [b"b", b"b"]
 
 
-def test_transactions_have_the_results_of_cluster_version_3(tmp_path, rng):
+def outcomes(folder, version, regions, commands_for):
+    """Return the result and the cost of some commands, each on the same state."""
+    found = []
+    with closing(State(folder / str(version), regions, version)) as state:
+        costs = []
+        state.machine.on_work.append(costs.append)
+        for command in commands_for(state):
+            costs.clear()
+            entry = proposal(state.applier.index + 1, command)
+            (applied,) = state.applier.stage(state.store.new_batch(), [entry])
+            found.append((applied.result, sum(costs)))
+            state.roll_back()
+    return found
+
+
+def test_transactions_have_the_results_of_cluster_version_3_and_cost_no_more(tmp_path, rng):
     regions = [
         Region(b"b", 40, 8, 20, 7, True, False, "overwritten"),
         Region(b"d", 40, 8, 0, 9, False, False, "deleted"),
         Region(b"f", 40, 8, 0, 40, False, False, "kept"),
     ]
-    seed, results = rng.getrandbits(64), []
-    for version in (3, 4):
-        rng, found = random.Random(seed), []
-        with closing(State(tmp_path / str(version), regions, version)) as state:
-            for _ in range(150):
-                drawn = [replace(Operation.draw(rng), repeat=rng.choice((1, 5))) for _ in range(4)]
-                command = Request("txn", tuple(drawn), "", 0, None).entry(state, 1)
-                entry = proposal(state.applier.index + 1, command)
-                found += [
-                    each.result for each in state.applier.stage(state.store.new_batch(), [entry])
-                ]
-                state.roll_back()
-        results.append(found)
-    assert results[0] == results[1]
-    assert len(set(results[0])) > 30
+    requests = [
+        Request("txn", tuple(replace(Operation.draw(rng), repeat=n) for n in repeats), "", 0, None)
+        for repeats in (rng.choices((1, 5), k=4) for _ in range(150))
+    ]
+
+    def commands(state):
+        return [each.entry(state, 1) for each in requests]
+
+    old, new = (outcomes(tmp_path, version, regions, commands) for version in (3, 4))
+    assert len(set(old)) > 30
+    for request, before, after in zip(requests, old, new, strict=True):
+        assert after[0] == before[0], request
+        assert after[1] <= before[1], request
+
+
+def test_a_pair_that_is_only_looked_at_is_paid_for(tmp_path):
+    """Each range ends among the puts before a large value, which a merge has read by then."""
+    keys = Region(b"b", 10, 8, 100_000, 1, False, False, "kept")
+    rest = Operation("range", 9, 0, "rest", False, None, 0, 1, 0, False, "pairs")
+    puts = replace(rest, kind="put", repeat=40)
+    request = Request("txn", (puts, replace(rest, returns="keys")), "", 0, None)
+    costs = [
+        outcomes(
+            tmp_path / str(size),
+            4,
+            [replace(keys, value_bytes=size)],
+            lambda state: [request.entry(state, 1)],
+        )[0][1]
+        for size in (0, 100_000)
+    ]
+    assert costs[1] - costs[0] >= 8 * 100_000

@@ -46,6 +46,8 @@ class NeighbourScans:
             return self._source(start, end, reverse)
         return self._walk(start, end, reverse)
 
+    scan_part = scan  # Each part pays for its start.
+
     def _walk(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
         pair, rest = self._seek(end if reverse else start, reverse)
         while start <= pair[0] < end:

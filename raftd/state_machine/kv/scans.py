@@ -1,4 +1,4 @@
-"""The scans of one transaction, which cross each stretch of deleted keys at most twice.
+"""The scans of one transaction, which do not cross the same deleted keys again and again.
 
 A scan steps over deleted and overwritten records: in RocksDB until they are compacted away, in the
 write buffer until it is saved, and at an earlier revision over all keys created since. The first
@@ -19,7 +19,7 @@ Source = Callable[[bytes, bytes, bool], Iterator[Pair]]
 """Yields the pairs of ``[start, end)``; from the last to the first if the flag is set."""
 
 _KEPT_BYTES_MAX: Final = 64 * MIB
-"""Beyond this, all pairs are forgotten. At an earlier revision it decides costs."""
+"""Beyond this, all pairs are forgotten. It decides costs."""
 
 
 class _Ranges:
@@ -57,14 +57,16 @@ class _Reading:
 class Scans:
     """Scans a source that does not change, and never outside of the range that is asked for.
 
-    Most ranges overlap no earlier one, and nothing of them is kept. The others are answered from
-    memory, and the source fills in what is not there yet. A scan is not continued once the next
-    has begun.
+    From the second range on, pairs come from memory, and the source fills in what is not there yet.
+    A scan is not continued once the next has begun.
+
+    Until it has to forget, it charges no more than `NeighbourScans`, so that a transaction stays
+    legal when the cluster version is raised.
     """
 
     def __init__(self, source: Source, meter: work.Meter) -> None:
         self._source, self._meter = source, meter
-        self._asked = _Ranges()
+        self._first = True
         self._forget()
 
     def _forget(self) -> None:
@@ -75,14 +77,20 @@ class Scans:
 
     def scan(self, start: bytes, end: bytes, reverse: bool = False) -> Iterator[Pair]:
         """Yield the pairs of a range; this is a `Source` too."""
-        if start >= end or end == start + b"\x00":
-            return self._source(start, end, reverse)
-        self._meter.add(work.SEEK)
-        is_new = self._asked.first_part(start, end, reverse) == (start, end, False)
-        self._asked.add(start, end)
-        return self._source(start, end, reverse) if is_new else self._again(start, end, reverse)
+        if _needs_seek(start, end):
+            self._meter.add(work.SEEK)
+        return self.scan_part(start, end, reverse)
 
-    def _again(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
+    def scan_part(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
+        """Scan for a range that has paid for its start; parts are at most twice the ranges."""
+        if not _needs_seek(start, end):
+            return self._source(start, end, reverse)
+        if self._first:  # Most transactions have no second range.
+            self._first = False
+            return self._source(start, end, reverse)
+        return self._from_memory(start, end, reverse)
+
+    def _from_memory(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
         if (left := self._reading) is not None and left.pairs:
             # Its reader had enough, so it is known up to its last pair.
             last = left.pairs[-1][0]
@@ -96,20 +104,19 @@ class Scans:
                 places = range(*self._places(low, high))
                 yield from map(self._pairs.__getitem__, reversed(places) if reverse else places)
             else:
-                yield from self._read(_Reading(low, high, reverse))
+                yield from self._read(low, high, reverse)
             start, end = (start, low) if reverse else (high, end)
 
-    def _read(self, reading: _Reading) -> Iterator[Pair]:
-        self._reading = reading
-        found = self._source(reading.start, reading.end, reading.reverse)
-        for pair in found:
-            self._kept_bytes += len(pair[0]) + len(pair[1])
+    def _read(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
+        reading = self._reading = _Reading(start, end, reverse)
+        for pair in self._source(start, end, reverse):
+            key, size = pair[0], len(pair[0]) + len(pair[1])
+            self._meter.add(size)  # The reader may only look ahead, and not pay for it.
+            self._kept_bytes += size
             if self._kept_bytes > _KEPT_BYTES_MAX:
                 self._forget()
-                reading.pairs.clear()
-                yield pair
-                yield from found
-                return
+                rest = (start, key + b"\x00") if reverse else (key, end)
+                reading = self._reading = _Reading(*rest, reverse)
             reading.pairs.append(pair)
             yield pair
         self._keep(reading)
@@ -122,3 +129,8 @@ class Scans:
 
     def _places(self, start: bytes, end: bytes) -> tuple[int, int]:
         return bisect_left(self._pairs, (start, b"")), bisect_left(self._pairs, (end, b""))
+
+
+def _needs_seek(start: bytes, end: bytes) -> bool:
+    """Return whether a range may have more than one key."""
+    return start < end and end != start + b"\x00"

@@ -15,6 +15,7 @@ from raftd.state_machine.interface import ApplyContext, CommandRefused
 from raftd.state_machine.kv import work
 from raftd.state_machine.kv.kinds import known_at
 from raftd.state_machine.kv.leased_keys import LeasedKeys
+from raftd.state_machine.kv.neighbours import NeighbourScans
 from raftd.state_machine.kv.ranges import (
     SORT_KEYS,
     answer_too_large,
@@ -58,6 +59,7 @@ from raftwire.limits import MIB
 from raftwire.proto import kv_pb2 as pb
 
 T = TypeVar("T")
+_AnyScans = Scans | NeighbourScans
 
 # Beside these limits there is one on all the work of a command together; see `work`.
 
@@ -136,8 +138,8 @@ class Transaction:
         self._previous_bytes = 0
         self._puts: list[bytes] = []
         self._deleted_spans: list[tuple[bytes, bytes]] = []
-        self._stored_scans: Scans | None = None
-        self._pasts: dict[int, tuple[Rewind, Scans]] = {}  # By revision.
+        self._stored_scans: _AnyScans | None = None
+        self._pasts: dict[int, tuple[Rewind, _AnyScans]] = {}  # By revision.
         # Usage of the limits.
         self._commands = self._keys = self._range_keys = self._read_bytes = self._answer_bytes = 0
         self._undone = self._undone_bytes = 0
@@ -319,13 +321,14 @@ class Transaction:
     # -- three states: before the transaction, with its changes so far, at an earlier revision ---
 
     @property
-    def _stored(self) -> Scans:
+    def _stored(self) -> _AnyScans:
         if self._stored_scans is None:
             self._stored_scans = self._scans(partial(scan, self._context))
         return self._stored_scans
 
-    def _scans(self, source: Source) -> Scans:
-        return Scans(source, self._meter, bounded=self._version >= BOUNDED_SCANS_VERSION)
+    def _scans(self, source: Source) -> _AnyScans:
+        kind = Scans if self._version >= BOUNDED_SCANS_VERSION else NeighbourScans
+        return kind(source, self._meter)
 
     def _get(self, key: bytes) -> bytes | None:
         """Return the record of a stored key with the changes so far, or None."""
@@ -361,7 +364,7 @@ class Transaction:
                 raise not_kept(rewind, pair[0])
             yield pair
 
-    def _go_back_to(self, revision: int) -> tuple[Rewind, Scans]:
+    def _go_back_to(self, revision: int) -> tuple[Rewind, _AnyScans]:
         store, stored, meter = self._store, self._stored, self._meter
         newest = store.revision
         check_revision(store.history, revision, newest)
@@ -379,7 +382,7 @@ class Transaction:
 
         def source(start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
             earlier = earlier_pairs(rewind, newest, start, end, reverse)
-            for key, record in overlay(stored.scan(start, end, reverse), earlier, reverse):
+            for key, record in overlay(stored.scan_part(start, end, reverse), earlier, reverse):
                 if record is None:
                     meter.add(work.SKIP + len(key))
                 else:

@@ -40,7 +40,13 @@ _plant(
     "overlaps-read-again",
     "each range of a transaction steps over the same deleted keys",
     "tests/costs/test_scans.py::test_a_transaction_scans_a_deleted_range_twice",
-    ("raftd.state_machine.kv.scans:Scans.scan", "if is_new else", "if True else"),
+    ("raftd.state_machine.kv.scans:Scans.scan_part", "self._first = False", "pass"),
+)
+_plant(
+    "free-look-ahead",
+    "a transaction does not pay for the pair that a range has read ahead",
+    "tests/costs/test_scans.py::test_a_pair_that_is_only_looked_at_is_paid_for",
+    ("raftd.state_machine.kv.scans:Scans._read", "self._meter.add(size)", "pass"),
 )
 _plant(
     "turn-by-cost-alone",
