@@ -7,6 +7,7 @@ current command has the same bytes; ambiguous bytes are read as a current comman
 import re
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import chain
 from typing import Final, cast
 
 from raftd.state_machine.interface import CommandRefused
@@ -55,6 +56,14 @@ _BOUNDS: Final = (
     "min_create_revision",
     "max_create_revision",
 )
+
+
+class _UnreadableTxnError(CommandRefused):
+    """Bytes that are a delete of release 0.1a, or a transaction, below `UNREADABLE_TXN_VERSION`."""
+
+    def __init__(self) -> None:
+        text = f"this transaction is malformed, or is nested more than {KV_TXN_DEPTH_MAX} deep"
+        super().__init__(text, reason=Reason.INVALID.value)
 
 
 def not_a_command() -> CommandRefused:
@@ -128,8 +137,10 @@ def _is_old_range(data: bytes, wanted: pb.KvDeleteRange, txn: pb.KvTxn, version:
     if not (wanted.key and wanted.range_end):
         return False
     parts = len(compares) + len(txn.success) + len(txn.failure)
-    if parts > BRANCHES_OPERATIONS_MAX and version >= UNREADABLE_TXN_VERSION:
-        raise _unreadable_txn()  # It is no valid delete, and it has lost its first comparison.
+    if parts <= BRANCHES_OPERATIONS_MAX:  # Unlike the size, this skips nested transactions.
+        return not any(each.ListFields() for each in chain(compares, txn.success, txn.failure))
+    if version >= UNREADABLE_TXN_VERSION:
+        raise _UnreadableTxnError  # It is no valid delete, and it has no valid first comparison.
     # There may be a million parts, too many to look at each: an empty one has two bytes.
     known = _parse(data).txn  # Parsing is faster than copying.
     known.DiscardUnknownFields()
@@ -151,14 +162,7 @@ def refuse_unreadable_txn(data: bytes, translated: pb.KvCommand, cluster_version
     is_too_deep = end.startswith(TXN_TAG) and end.count(TXN_TAG) >= KV_TXN_DEPTH_MAX
     has_more_fields = data != pb.KvCommandV0(delete_range=wanted).SerializeToString()
     if ends_with_command or is_too_deep or has_more_fields or _begins_as_txn(wanted.key, end):
-        raise _unreadable_txn()
-
-
-def _unreadable_txn() -> CommandRefused:
-    return refused(
-        Reason.INVALID,
-        f"this transaction is malformed, or is nested more than {KV_TXN_DEPTH_MAX} deep",
-    )
+        raise _UnreadableTxnError
 
 
 def read_for_audit(data: bytes, cluster_version: int) -> Parsed | None:
@@ -245,6 +249,8 @@ def version_needed(data: bytes) -> int:
     """Return the lowest cluster version that neither misreads a command nor fails to know it."""
     try:
         command, form, _ = translate(data)
+    except _UnreadableTxnError:
+        return KV_COMMANDS_VERSION
     except CommandRefused:
         return 1
     if (commands := commands_in(command)) is None:

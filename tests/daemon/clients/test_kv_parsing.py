@@ -160,13 +160,15 @@ def padded_old_range(parts):
     return field(3, field(1, b"") * (parts - 2) + field(1, b"hi") + field(2, b"xk"))
 
 
+@pytest.mark.parametrize("depth", [0, 1])
 @pytest.mark.parametrize("first", [b"\x18\x01", b""], ids=["all keys", "empty"])
-def test_the_checks_of_a_proposal_do_not_walk_through_a_long_transaction(first):
-    data = field(3, field(1, first) + field(1, KEY) + field(2, PUT) + field(3, b"") * 20_000)
+def test_the_checks_of_a_proposal_do_not_walk_through_a_long_transaction(first, depth):
+    padding = nested(field(3, b"") * 20_000, depth)
+    data = field(3, field(1, first) + field(1, KEY) + field(2, PUT) + padding)
     machine = KvMachine()
     with cProfile.Profile() as profile:
         recorded_at(data, 4)
-        machine.cluster_version_needed(data)
+        assert machine.cluster_version_needed(data) == 2
         assert not machine.frees_space(data)
     assert not [each for each in profile.getstats() if "ByteSize" in str(each.code)]
 
