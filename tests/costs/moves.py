@@ -28,6 +28,7 @@ _COMMANDS = ("operation", "operation", "in steps", "revoke", "compact", "deny", 
 _PADDING = (0,) * 8 + (9000, 900_000)
 _PADDED = {"compare": b"\x0a\x00", "success": b"\x12\x00", "failure": b"\x1a\x00"}
 """An empty part for each list of a transaction."""
+_PLACES = (*_PADDED, "nested")
 
 
 @dataclass(frozen=True)
@@ -58,6 +59,8 @@ class Operation:
         region = state.regions[self.region % len(state.regions)]
         place = self.repeat - 1 - number if self.backwards else number
         first, end = (region.count * each // self.repeat for each in (place, place + 1))
+        if self.span == "first":
+            return {"key": region.key(0)}
         if self.span == "rest" and self.kind == "put":  # A new key, where such a range begins.
             return {"key": region.key(first) + b"!%d" % number}
         if self.span == "key" or self.kind == "put":
@@ -122,7 +125,8 @@ class Request:
             API in steps, or as a watch. All but a transaction use the first operation alone.
         padding: Empty parts of a transaction, or names to deny or allow.
         unsaved: A command that was applied just before, and whose writes are still in memory.
-        padded: The list of a transaction that begins with the padding.
+        padded: The list of a transaction that begins with the padding; or "nested", for
+            an empty comparison and a padded transaction inside.
     """
 
     way: str
@@ -156,7 +160,7 @@ class Request:
             delete = replace(Operation.draw(rng), kind="delete", repeat=1, returns="pairs")
             return replace(self, unsaved=None if self.unsaved else delete)
         if chance < 0.15:
-            padding, command, padded = map(rng.choice, (_PADDING, _COMMANDS, list(_PADDED)))
+            padding, command, padded = map(rng.choice, (_PADDING, _COMMANDS, _PLACES))
             return replace(self, padding=padding, command=command, padded=padded)
         if chance < 0.35 and self.way == "txn":
             operations.insert(at, Operation.draw(rng))
@@ -171,8 +175,12 @@ class Request:
         first, padding = self.operations[0], int(self.padding * scale)
         command = pb.KvCommand()
         if self.way == "txn":
-            left = ENTRY_BYTES_MAX - 2 * padding - 16
-            command.txn.MergeFromString(_PADDED[self.padded] * padding)
+            left = ENTRY_BYTES_MAX - 2 * padding - 32
+            if self.padded != "nested":
+                command.txn.MergeFromString(_PADDED[self.padded] * padding)
+            elif padding:
+                command.txn.compare.add()
+                command.txn.failure.add().txn.MergeFromString(_PADDED["compare"] * padding)
             for operation in self.operations:
                 left = operation.add_to(command.txn, state, left)
         elif self.command == "revoke":
@@ -210,7 +218,12 @@ def sweep(regions: int) -> Iterator[Request]:
         yield Request("txn", (replace(operation, region=region, span=span),), "operation", 0, None)
     for region in range(regions):
         rest = replace(plain, region=region, span="rest", limit=1)
-        yield Request("txn", (replace(rest, kind="put"), rest), "operation", 0, None)
-    for padded, span in product(_PADDED, ("key", "all")):
+        # Counting uses up a limit, after which a range reads no further than it must.
+        count = replace(plain, region=region + 1, repeat=10, returns="count")
+        yield Request("txn", (count, replace(rest, kind="put"), rest), "operation", 0, None)
+        reads = replace(rest, span="first", repeat=990)
+        for kind in ("put", "delete"):
+            yield Request("txn", (replace(reads, kind=kind, repeat=1), reads), "operation", 0, None)
+    for padded, span in product(_PLACES, ("key", "all")):
         parts = replace(plain, kind="compare", span=span), replace(plain, repeat=1, span="key")
         yield Request("txn", parts, "operation", max(_PADDING), None, padded)

@@ -7,7 +7,7 @@ from itertools import islice
 
 import pytest
 
-from raftd.state_machine.kv import scans, work
+from raftd.state_machine.kv import scans, txn, work
 from raftwire import kv
 from raftwire.proto import kv_pb2 as pb
 from tests.costs.moves import Operation, Request
@@ -118,12 +118,12 @@ def test_transactions_have_the_results_of_cluster_version_3_and_cost_no_more(tmp
         assert after[1] <= before[1], request
 
 
-def test_a_pair_that_is_only_looked_at_is_paid_for(tmp_path):
+def test_a_pair_that_is_only_looked_at_is_paid_for(tmp_path, monkeypatch):
     """Each range ends among the puts before a large value, which a merge has read by then."""
+    monkeypatch.setattr(txn, "DELETE_KEYS_MAX", 0)  # Or it counts the pairs after its limit.
     keys = Region(b"b", 10, 8, 100_000, 1, False, False, "kept")
-    rest = Operation("range", 9, 0, "rest", False, None, 0, 1, 0, False, "pairs")
-    puts = replace(rest, kind="put", repeat=40)
-    request = Request("txn", (puts, replace(rest, returns="keys")), "", 0, None)
+    rest = Operation("range", 10, 0, "rest", False, None, 0, 1, 0, False, "pairs")
+    request = Request("txn", (replace(rest, kind="put", repeat=40), rest), "", 0, None)
     costs = [
         outcomes(
             tmp_path / str(size),
@@ -134,3 +134,17 @@ def test_a_pair_that_is_only_looked_at_is_paid_for(tmp_path):
         for size in (0, 100_000)
     ]
     assert costs[1] - costs[0] >= 8 * 100_000
+
+
+@pytest.mark.parametrize("change", ["put", "delete", "later revision"])
+def test_a_record_that_a_change_hides_is_not_read_for_each_range(tmp_path, monkeypatch, change):
+    keys = Region(b"b", 3, 8, 100_000, 3, False, False, "overwritten")
+    reads = Operation("range", 50, 0, "first", False, None, 0, 1, 0, False, "keys")
+    operations = replace(reads, kind=change, repeat=1), reads
+    if change == "later revision":
+        operations = (replace(reads, revision=-2),)
+    with closing(State(tmp_path / "data", [keys], 4)) as state:
+        asked, get = [], state.applier.reader.get
+        monkeypatch.setattr(state.applier.reader, "get", lambda key: asked.append(key) or get(key))
+        assert state.stage(Request("txn", operations, "", 0, None).entry(state, 1)) == "applied"
+        assert sum(key.endswith(keys.key(0)) for key in asked) == (change != "later revision")

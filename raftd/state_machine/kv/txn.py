@@ -339,7 +339,14 @@ class Transaction:
 
     def _scan(self, start: bytes, end: bytes, reverse: bool = False) -> Iterator[Pair]:
         """Yield the pairs of a range with the changes so far."""
-        stored, changes = self._stored.scan(start, end, reverse), self._changes
+        changes = self._changes
+        if end == start + b"\x00" and start in changes:
+            # Its stored record may be large, and nobody would pay for reading it.
+            kind, record, _, _ = changes[start]
+            existed = kind == DELETE or unpack_meta(record)[0] != self._revision
+            stored: Iterator[Pair] = iter([(start, b"")] * existed)
+        else:
+            stored = self._stored.scan(start, end, reverse)
         if not changes:
             return stored
         if self._deleted_spans:
@@ -382,7 +389,10 @@ class Transaction:
 
         def source(start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
             earlier = earlier_pairs(rewind, newest, start, end, reverse)
-            for key, record in overlay(stored.scan_part(start, end, reverse), earlier, reverse):
+            # As in `_scan`: a record that has changed since is not read.
+            is_hidden = end == start + b"\x00" and start in rewind.first_changes
+            present = iter(()) if is_hidden else stored.scan_part(start, end, reverse)
+            for key, record in overlay(present, earlier, reverse):
                 if record is None:
                     meter.add(work.SKIP + len(key))
                 else:
