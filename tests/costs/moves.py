@@ -25,6 +25,7 @@ _CHOICES = {
     "returns": ("pairs", "pairs", "keys", "count", "exact count", "nothing"),
 }
 _COMMANDS = ("operation", "operation", "in steps", "revoke", "compact", "deny", "allow")
+_FEW = 25
 _PADDING = (0,) * 8 + (9000, 900_000)
 _PADDED = {"compare": b"\x0a\x00", "success": b"\x12\x00", "failure": b"\x1a\x00"}
 """An empty part for each list of a transaction."""
@@ -59,8 +60,8 @@ class Operation:
         region = state.regions[self.region % len(state.regions)]
         place = self.repeat - 1 - number if self.backwards else number
         first, end = (region.count * each // self.repeat for each in (place, place + 1))
-        if self.span == "first":
-            return {"key": region.key(0)}
+        if self.span == "few":  # In turn, so that no small cache has them.
+            return {"key": region.key(number % _FEW)}
         if self.span == "rest" and self.kind == "put":  # A new key, where such a range begins.
             return {"key": region.key(first) + b"!%d" % number}
         if self.span == "key" or self.kind == "put":
@@ -221,9 +222,12 @@ def sweep(regions: int) -> Iterator[Request]:
         # Counting uses up a limit, after which a range reads no further than it must.
         count = replace(plain, region=region + 1, repeat=10, returns="count")
         yield Request("txn", (count, replace(rest, kind="put"), rest), "operation", 0, None)
-        reads = replace(rest, span="first", repeat=990)
+        reads = replace(rest, span="few", repeat=970)
+        yield Request("txn", (replace(reads, revision=-2),), "operation", 0, None)
         for kind in ("put", "delete"):
-            yield Request("txn", (replace(reads, kind=kind, repeat=1), reads), "operation", 0, None)
+            yield Request(
+                "txn", (replace(reads, kind=kind, repeat=_FEW), reads), "operation", 0, None
+            )
     for padded, span in product(_PLACES, ("key", "all")):
         parts = replace(plain, kind="compare", span=span), replace(plain, repeat=1, span="key")
         yield Request("txn", parts, "operation", max(_PADDING), None, padded)

@@ -139,7 +139,7 @@ def test_a_pair_that_is_only_looked_at_is_paid_for(tmp_path, monkeypatch):
 @pytest.mark.parametrize("change", ["put", "delete", "later revision"])
 def test_a_record_that_a_change_hides_is_not_read_for_each_range(tmp_path, monkeypatch, change):
     keys = Region(b"b", 3, 8, 100_000, 3, False, False, "overwritten")
-    reads = Operation("range", 50, 0, "first", False, None, 0, 1, 0, False, "keys")
+    reads = Operation("range", 50, 0, "few", False, None, 0, 1, 0, False, "keys")
     operations = replace(reads, kind=change, repeat=1), reads
     if change == "later revision":
         operations = (replace(reads, revision=-2),)
@@ -148,3 +148,17 @@ def test_a_record_that_a_change_hides_is_not_read_for_each_range(tmp_path, monke
         monkeypatch.setattr(state.applier.reader, "get", lambda key: asked.append(key) or get(key))
         assert state.stage(Request("txn", operations, "", 0, None).entry(state, 1)) == "applied"
         assert sum(key.endswith(keys.key(0)) for key in asked) == (change != "later revision")
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_ranges_of_changed_keys_cost_what_they_did_in_0_3_0(tmp_path, version):
+    """After a delete, a range pays for stepping over each changed key that was stored."""
+    keys = Region(b"b", 2, 8, 0, 2, False, False, "kept")
+    deleted, replaced, new = map(keys.key, range(3))
+    changes = [kv.delete(deleted), kv.put(replaced, ""), kv.put(new, "")]
+    commands = [
+        kv.txn([], [*changes, pb.KvCommand(range={"key": key, "limit": 1}).SerializeToString()])
+        for key in (deleted, replaced, new)
+    ]
+    found = outcomes(tmp_path, version, [keys], lambda state: commands)
+    assert [cost for _, cost in found] == [124_361, 128_843, 126_834]

@@ -43,6 +43,16 @@ _plant(
     ("raftd.state_machine.kv.scans:Scans.scan_part", "self._first = False", "pass"),
 )
 _plant(
+    "hidden-record-for-free",
+    "a range of one replaced key costs less than in 0.3.0, so members may differ",
+    "tests/costs/test_scans.py::test_ranges_of_changed_keys_cost_what_they_did_in_0_3_0",
+    (
+        "raftd.state_machine.kv.txn:Transaction._scan",
+        "unpack_meta(record)[0] != self._revision",
+        "False",
+    ),
+)
+_plant(
     "free-look-ahead",
     "a transaction does not pay for the pair that a range has read ahead",
     "tests/costs/test_scans.py::test_a_pair_that_is_only_looked_at_is_paid_for",
