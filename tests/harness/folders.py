@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 
@@ -29,3 +30,15 @@ def _file_system(folder: str) -> str:
         if inside and len(mount) >= len(best):
             best, kind = mount, name
     return kind
+
+
+def copy_in_use(source: Path, target: Path, copy_function=shutil.copy) -> Path:
+    """Copy a folder with an open database, whose obsolete files are deleted in the background."""
+
+    def copy(file, to):
+        with suppress(FileNotFoundError):
+            copy_function(file, to)
+            if not os.path.exists(to):  # A symbolic link to a file that has just gone.
+                os.unlink(to)
+
+    return shutil.copytree(source, target, copy_function=copy)

@@ -10,7 +10,6 @@ import shutil
 import signal
 import sys
 import threading
-from contextlib import suppress
 from pathlib import Path
 from unittest import mock
 
@@ -20,6 +19,7 @@ from raftd.storage.data_dir import INITIALIZING
 from raftd.storage.kvstore import ColumnFamily
 from raftd.storage.rocksdb import RocksStore
 from raftd.storage.rocksdb_options import options_for
+from tests.harness.folders import copy_in_use
 
 WRITES_MAX = 400
 MANIFEST_SIZES = (1, 1500, 4 * 2**20)
@@ -77,13 +77,8 @@ def manifest_in(data_dir):
 
 def copy_of(store, target):
     """Copy the files of an open store that does no flush or compaction, as a kill leaves them."""
-
-    def copy(source, to):
-        with suppress(FileNotFoundError):  # RocksDB deletes obsolete files in the background.
-            shutil.copy(source, to)
-
     shutil.rmtree(target, ignore_errors=True)
-    return shutil.copytree(store.data_dir, target, copy_function=copy)
+    return copy_in_use(store.data_dir, target)
 
 
 def _write_until_killed(data_dir, seed, manifest_bytes):

@@ -11,6 +11,7 @@ from raftctl.ports import free_port
 from raftd.failpoints import VARIABLE
 from raftwire import AdminError
 from tests.harness.ctl import raftctl
+from tests.harness.folders import copy_in_use
 from tests.harness.processes import Cluster, running_cluster, wait_for
 
 OPTIONS = ("--state-machine", "kv", "--election-timeout", "500ms", "--heartbeat", "50ms")
@@ -225,7 +226,7 @@ def test_classes_of_an_embedding_program_are_covered(short_dir, way):
             totals = await default.add(1), await named.add(10)
             revision = (await node.kv.put("key", "value")).revision
             if save:
-                shutil.copytree(data, crashed)  # These writes are only in its log.
+                copy_in_use(data, crashed)  # These writes are only in its log.
                 await asyncio.to_thread(raftctl, "-s", socket, "snapshot", "save", backup)
             return totals, revision
 

@@ -16,6 +16,7 @@ from raftd.storage.data_dir import LOCK_FILE
 from raftd.storage.kvstore import LockedError
 from raftd.storage.rocksdb import RocksStore
 from tests.harness.ctl import raftctl
+from tests.harness.folders import copy_in_use
 from tests.harness.processes import Cluster, running_cluster, wait_for
 from tests.releases import FIRST, SECOND
 from tests.releases.build import build, clean_environment
@@ -135,7 +136,7 @@ def test_a_link_to_the_database_of_a_running_node_changes_nothing(cluster, link)
     if link == "symbolic":
         (other / "db").symlink_to(node.data_dir / "db")
     else:
-        shutil.copytree(node.data_dir / "db", other / "db", copy_function=os.link)
+        copy_in_use(node.data_dir / "db", other / "db", os.link)
     file = wal.wal_files(node.data_dir / "db")[-1]
     with file.open("ab") as stream:  # As in the middle of a write.
         stream.write(file.read_bytes()[:10])
@@ -154,7 +155,7 @@ def test_a_copy_made_of_links_leaves_the_wal_of_a_running_node_alone(cluster, li
     with node.client(30.0) as client:
         client.kv.put("other key", "value")
     shutil.copytree(node.data_dir, other, ignore=shutil.ignore_patterns("db"))
-    shutil.copytree(node.data_dir / "db", other / "db", copy_function=link)
+    copy_in_use(node.data_dir / "db", other / "db", link)
     (other / "db/LOCK").unlink()
     file = wal.wal_files(node.data_dir / "db")[-1]
     with file.open("ab") as stream:
@@ -212,7 +213,7 @@ def test_a_second_store_of_the_same_process_is_refused(cluster, monkeypatch, way
         if way == "link":
             (second / "db").symlink_to(node.data_dir / "db")
         elif way == "hard links":
-            shutil.copytree(node.data_dir / "db", second / "db", copy_function=os.link)
+            copy_in_use(node.data_dir / "db", second / "db", os.link)
         else:
             second = node.data_dir
             (second / LOCK_FILE).unlink()
