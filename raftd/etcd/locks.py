@@ -17,6 +17,7 @@ from raftd.service.changes import ChangeReader
 from raftd.state_machine.interface import HistoryCompacted
 from raftd.state_machine.kv.claims import claim_key
 from raftd.state_machine.kv.records import KEY, unpack_meta
+from raftwire._futures import result_of
 from raftwire.admin import Request
 from raftwire.proto import kv_pb2 as kv
 
@@ -191,7 +192,7 @@ async def _put_claim(call: EtcdCall, name: bytes, lease: int, value: bytes) -> p
     while True:
         claiming = call.invoke(keys.txn, pb.TxnRequest(compare=is_no_claim, failure=[put]))
         try:
-            answer: pb.TxnResponse = await asyncio.shield(claiming)
+            answer: pb.TxnResponse = await result_of(claiming)
         except BaseException:
             claiming.add_done_callback(withdraw)
             raise

@@ -22,6 +22,7 @@ from raftd.storage.kvstore import StoreError
 from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
 from raftd.storage.scan_guard import ScanGuard
 from raftd.telemetry.timing import now_ms
+from raftwire._futures import result_of
 from raftwire.errors import AdminError, Code
 
 RETRY_SECONDS: Final = 10.0
@@ -191,7 +192,7 @@ class SnapshotMaker:
         """Like `fresh`, but read an existing file before it is returned."""
         if (newest := self._files.latest(self._applier.index)) is not None:
             try:
-                await asyncio.shield(self._verification(newest))
+                await result_of(self._verification(newest))
             except OSError as error:
                 raise AdminError(
                     Code.QUOTA,

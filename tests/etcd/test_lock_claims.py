@@ -116,3 +116,19 @@ def test_a_call_with_an_unknown_lease_leaves_an_old_key(tmp_path):
             assert (await port.post("kv/range", {"key": key}))["count"] == "1"
 
     asyncio.run(run())
+
+
+def test_a_refused_claim_whose_client_has_gone_is_no_error_of_the_node(short_dir):
+    async def run():
+        errors = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, found: errors.append(found))
+        async with node_in_this_loop(short_dir) as port:
+            for turns in range(8):  # At some of them the claim is proposed, but not applied.
+                pending, _ = port.begin("lock/lock", {"name": b64("name"), "lease": 404})
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                pending.cancel()
+                await port.post("kv/put", {"key": b64("later")})
+        assert errors == []
+
+    asyncio.run(run())
