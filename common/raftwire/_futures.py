@@ -1,13 +1,27 @@
 """Waiting for a future that goes on when its waiter is cancelled."""
 
 import asyncio
+from functools import partial
+from typing import Any
 
 
-async def result_of[T](future: asyncio.Future[T]) -> T:
-    """Like ``asyncio.shield``, for a future whose failure someone else may handle.
+async def result_of[T](future: asyncio.Future[T], expected: type[Exception]) -> T:
+    """Like ``asyncio.shield``, for a future that may fail with ``expected`` in normal operation.
 
-    After a cancellation, ``shield`` logs the future's exception as an error of the event loop.
+    After a cancellation, ``shield`` reports any exception of the future to the event loop's
+    handler. This reports only the others.
     """
     if not future.done():
-        await asyncio.wait({future})
+        try:
+            await asyncio.wait({future})
+        except asyncio.CancelledError:
+            future.add_done_callback(partial(_report, expected))
+            raise
     return future.result()
+
+
+def _report(expected: type[Exception], future: asyncio.Future[Any]) -> None:
+    error = None if future.cancelled() else future.exception()
+    if error is not None and not isinstance(error, expected):
+        context = {"message": "work failed after its client had gone", "exception": error}
+        future.get_loop().call_exception_handler(context)

@@ -192,7 +192,7 @@ async def _put_claim(call: EtcdCall, name: bytes, lease: int, value: bytes) -> p
     while True:
         claiming = call.invoke(keys.txn, pb.TxnRequest(compare=is_no_claim, failure=[put]))
         try:
-            answer: pb.TxnResponse = await result_of(claiming)
+            answer: pb.TxnResponse = await result_of(claiming, EtcdError)
         except BaseException:
             claiming.add_done_callback(withdraw)
             raise

@@ -192,7 +192,7 @@ class SnapshotMaker:
         """Like `fresh`, but read an existing file before it is returned."""
         if (newest := self._files.latest(self._applier.index)) is not None:
             try:
-                await result_of(self._verification(newest))
+                await result_of(self._verification(newest), OSError)
             except OSError as error:
                 raise AdminError(
                     Code.QUOTA,

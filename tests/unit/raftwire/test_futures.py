@@ -1,4 +1,4 @@
-"""A cancelled waiter neither cancels a future nor reports its failure."""
+"""A cancelled waiter does not cancel a future, and reports only an unexpected failure."""
 
 import asyncio
 
@@ -7,18 +7,19 @@ import pytest
 from raftwire._futures import result_of
 
 
-def test_the_failure_goes_to_the_waiter_that_is_left():
+@pytest.mark.parametrize(("kind", "reports"), [(OSError, 0), (KeyError, 1)])
+def test_the_failure_goes_to_the_waiter_that_is_left(kind, reports):
     async def run():
         loop, errors = asyncio.get_running_loop(), []
         loop.set_exception_handler(lambda _, found: errors.append(found))
         future = loop.create_future()
-        gone, left = (asyncio.create_task(result_of(future)) for _ in range(2))
+        gone, left = (asyncio.create_task(result_of(future, OSError)) for _ in range(2))
         await asyncio.sleep(0)
         gone.cancel()
         await asyncio.wait({gone})
-        future.set_exception(OSError("unreadable"))
-        with pytest.raises(OSError, match="unreadable"):
+        future.set_exception(kind("unreadable"))
+        with pytest.raises(kind, match="unreadable"):
             await left
-        assert (gone.cancelled(), errors) == (True, [])
+        assert (gone.cancelled(), len(errors)) == (True, reports)
 
     asyncio.run(run())
