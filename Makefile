@@ -183,7 +183,7 @@ $(eval $(call long,torture,tests.torture,kill$(comma) pause and partition real d
 $(eval $(call long,soak,tests.soak,run a mixed load and check that memory$(comma) descriptors and disk level off: MINUTES=60,$$(MINUTES:%=--minutes %)))
 $(eval $(call long,matrix,tests.daemon.membership.matrix,kill each role at each step of a membership change (10 min)))
 $(eval $(call long,search,tests.search,take a membership change through every order of events (20 min)))
-$(eval $(call long,costs,tests.costs,search for the request of kv or the burst that holds a node longest: SEEDS=20 (25 min),$$(SEEDS:%=--seeds %)))
+$(eval $(call long,costs,tests.costs,search for the request of kv or the burst that holds a node longest: SEEDS=20 (20 min),$$(SEEDS:%=--seeds %)))
 $(eval $(call long,search-mutants,tests.search.mutants,break the rules of rollback one at a time and check that the search notices))
 $(eval $(call long,mutants,tests.mutation.planted,plant known bugs and prove that the tests find them))
 $(eval $(call long,mutation,tests.mutation.random,change the core at random and see which changes no test notices))
