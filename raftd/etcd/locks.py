@@ -13,11 +13,11 @@ from raftd.etcd.call import EtcdCall
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.etcd.watches import check_task_limit, follow
+from raftd.futures import result_of
 from raftd.service.changes import ChangeReader
 from raftd.state_machine.interface import HistoryCompacted
 from raftd.state_machine.kv.claims import claim_key
 from raftd.state_machine.kv.records import KEY, unpack_meta
-from raftwire._futures import result_of
 from raftwire.admin import Request
 from raftwire.proto import kv_pb2 as kv
 

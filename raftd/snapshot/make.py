@@ -14,6 +14,7 @@ from raftd.consensus.log_size import InheritedLog
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.failpoints import hit
+from raftd.futures import result_of
 from raftd.snapshot.files import PartialFile, SnapshotFile, SnapshotStore
 from raftd.snapshot.format import FAMILIES, SnapshotHeader, StreamWriter
 from raftd.state_machine.applier import Applier
@@ -22,7 +23,6 @@ from raftd.storage.kvstore import StoreError
 from raftd.storage.log_store import BOOTSTRAP_INDEX, LogStore
 from raftd.storage.scan_guard import ScanGuard
 from raftd.telemetry.timing import now_ms
-from raftwire._futures import result_of
 from raftwire.errors import AdminError, Code
 
 RETRY_SECONDS: Final = 10.0

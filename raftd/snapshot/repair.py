@@ -23,6 +23,7 @@ from raftd.consensus.sync import REPORT_SECONDS
 from raftd.consensus.tolerance import DISPUTE_ADVICE, ids_in_prose
 from raftd.duties.witnesses import Witnesses
 from raftd.failpoints import hit
+from raftd.futures import result_of
 from raftd.snapshot.files import SnapshotFile, SnapshotStore
 from raftd.snapshot.install import Stager
 from raftd.snapshot.make import SnapshotMaker
@@ -31,7 +32,6 @@ from raftd.storage.host_faults import explain
 from raftd.storage.kvstore import Batch
 from raftd.storage.log_store import LogStore
 from raftwire._folders import sync_dir
-from raftwire._futures import result_of
 from raftwire.errors import AdminError, Code, Outcome, in_lines
 
 SAVED_FOLDER: Final = "saved"

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftwire._futures import result_of
+from raftd.futures import result_of
 
 
 @pytest.mark.parametrize(("kind", "reports"), [(OSError, 0), (KeyError, 1)])
