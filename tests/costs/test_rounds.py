@@ -62,8 +62,8 @@ def test_a_transaction_reads_no_pair_outside_of_its_ranges(tmp_path, monkeypatch
         )
         names = [*(f"a/{n}/" for n in range(20)), "a/", "a/1"]
         assert state.stage(kv.txn([], [kv.look(name, prefix=True) for name in names])) == "applied"
-        assert len(ends) >= 20
-        assert set(ends) == {b"a"}
+        # Twenty ranges, and for "a/" the twenty parts around the nineteen that were kept.
+        assert ends == [b"a"] * 40
 
 
 def test_a_transaction_goes_back_through_the_history_with_one_scan(tmp_path, monkeypatch):
