@@ -1,7 +1,7 @@
 """Waiting for a future that goes on when its waiter is cancelled."""
 
 import asyncio
-from functools import partial
+from dataclasses import dataclass
 from typing import Any
 
 
@@ -15,13 +15,21 @@ async def result_of[T](future: asyncio.Future[T], expected: type[Exception]) -> 
         try:
             await asyncio.wait({future})
         except asyncio.CancelledError:
-            future.add_done_callback(partial(_report, expected))
+            report = _Report(expected)
+            future.remove_done_callback(report)  # One is enough, however many waiters leave.
+            future.add_done_callback(report)
             raise
     return future.result()
 
 
-def _report(expected: type[Exception], future: asyncio.Future[Any]) -> None:
-    error = None if future.cancelled() else future.exception()
-    if error is not None and not isinstance(error, expected):
-        context = {"message": "work failed after its client had gone", "exception": error}
-        future.get_loop().call_exception_handler(context)
+@dataclass(frozen=True)
+class _Report:
+    """A done callback that equals any other with the same expectation."""
+
+    expected: type[Exception]
+
+    def __call__(self, future: asyncio.Future[Any]) -> None:
+        error = None if future.cancelled() else future.exception()
+        if error is not None and not isinstance(error, self.expected):
+            context = {"message": "work failed after its client had gone", "exception": error}
+            future.get_loop().call_exception_handler(context)
