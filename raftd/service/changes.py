@@ -9,6 +9,7 @@ from raftd.member import Member
 from raftd.state_machine.interface import ChangePage
 from raftd.state_machine.kv.machine import KvMachine
 from raftd.state_machine.kv.ranges import watched
+from raftd.state_machine.kv.records import is_one_key
 from raftd.state_machine.registry import BUILT_IN
 from raftwire.proto.kv_pb2 import KvWatch, KvWatchEvents
 
@@ -90,7 +91,7 @@ class WatchNotifier:
             woken: A new future, which is done from the moment when the watch no longer waits.
         """
         start, end = span
-        waiting = self._single if end == start + b"\x00" else self._ranges
+        waiting = self._single if is_one_key(start, end) else self._ranges
         if not (self._single or self._ranges):
             self._position = self._reported = machine.revision + 1
         if self._task is None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftd.state_machine.kv import work
-from raftd.state_machine.kv.records import KEY, KEY_END
+from raftd.state_machine.kv.records import KEY, KEY_END, is_one_key
 from raftd.state_machine.kv.revisions import Pair
 from raftd.state_machine.kv.scans import Source
 from raftwire.limits import MIB
@@ -38,7 +38,7 @@ class NeighbourScans:
 
     def scan(self, start: bytes, end: bytes, reverse: bool = False) -> Iterator[Pair]:
         """Yield the pairs of a range; this is a `Source` too."""
-        if start >= end or end == start + b"\x00":
+        if start >= end or is_one_key(start, end):
             return self._source(start, end, reverse)
         self._meter.add(work.SEEK)
         if self._first:  # Most transactions have no second range.

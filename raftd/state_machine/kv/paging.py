@@ -20,7 +20,7 @@ from raftd.state_machine.kv.ranges import (
     select,
     span_of,
 )
-from raftd.state_machine.kv.records import DELETE, KEY, creates, unpack_changes
+from raftd.state_machine.kv.records import DELETE, KEY, creates, is_one_key, unpack_changes
 from raftd.state_machine.kv.revisions import (
     Found,
     PastReader,
@@ -144,7 +144,7 @@ class Pager:
             count = read + (yield from count_rest(rest))
         selection.count = count
         start, end = span
-        if end != start + b"\x00":
+        if not is_one_key(start, end):
             self._remember(span, revision, count)
         # With bounds for revisions, keys may have been skipped after the last pair.
         if selection.pairs and read == len(selection.pairs) + 1:

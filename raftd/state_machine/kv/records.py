@@ -50,6 +50,11 @@ _pack_event = _EVENT.pack
 CHANGE_HEADER_BYTES: Final = _EVENT.size
 
 
+def is_one_key(start: bytes, end: bytes) -> bool:
+    """Return whether the range ``[start, end)`` has room for no other key than ``start``."""
+    return end == start + b"\x00"
+
+
 def lease_of(record: bytes) -> int:
     """Return the lease of a pair; 0: none."""
     lease: int = unpack_meta(record)[3]

@@ -12,7 +12,13 @@ from typing import Final, TypeVar
 
 from raftd.state_machine.history import History, Page
 from raftd.state_machine.interface import CommandRefused, HistoryCompacted, Reader
-from raftd.state_machine.kv.records import CHANGE_HEADER_BYTES, KEY, creates, unpack_changes
+from raftd.state_machine.kv.records import (
+    CHANGE_HEADER_BYTES,
+    KEY,
+    creates,
+    is_one_key,
+    unpack_changes,
+)
 from raftd.state_machine.kv.refusals import Reason, refused
 from raftwire.limits import KIB, MIB
 
@@ -218,7 +224,7 @@ def not_kept(rewind: Rewind, stored: bytes) -> CommandRefused:
 
 def scan(reader: Reader, start: bytes, end: bytes, reverse: bool = False) -> Iterator[Pair]:
     """Yield the pairs of a range as they are now; one key needs no iterator of the store."""
-    if end == start + b"\x00":
+    if is_one_key(start, end):
         record = reader.get(start)
         return iter(() if record is None else ((start, record),))
     return reader.scan(start, end, reverse=reverse) if start < end else iter(())

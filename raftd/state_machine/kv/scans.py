@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftd.state_machine.kv import work
+from raftd.state_machine.kv.records import is_one_key
 from raftd.state_machine.kv.revisions import Pair
 from raftwire.limits import MIB
 
@@ -133,4 +134,4 @@ class Scans:
 
 def _needs_seek(start: bytes, end: bytes) -> bool:
     """Return whether a range may have more than one key."""
-    return start < end and end != start + b"\x00"
+    return start < end and not is_one_key(start, end)

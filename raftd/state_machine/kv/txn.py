@@ -36,6 +36,7 @@ from raftd.state_machine.kv.records import (
     PUT,
     U64,
     fill,
+    is_one_key,
     lease_of,
     pack_change,
     pack_meta,
@@ -180,7 +181,7 @@ class Transaction:
         self._count_command()
         start, end = span(compare.key, compare.range_end, prefix=compare.prefix)
         test = satisfies(compare)
-        if end == start + b"\x00":
+        if is_one_key(start, end):
             return test(self._get_stored(start) or None)
         results = [test(record) for _, record in self._scan_stored(start, end, "compared")]
         return all(results) if results else test(None)
@@ -340,7 +341,7 @@ class Transaction:
     def _scan(self, start: bytes, end: bytes, reverse: bool = False) -> Iterator[Pair]:
         """Yield the pairs of a range with the changes so far."""
         changes = self._changes
-        if end == start + b"\x00" and start in changes:
+        if is_one_key(start, end) and start in changes:
             # Its stored record may be large, and nobody would pay for reading it.
             kind, record, _, _ = changes[start]
             existed = kind == DELETE or unpack_meta(record)[0] != self._revision
@@ -390,7 +391,7 @@ class Transaction:
         def source(start: bytes, end: bytes, reverse: bool) -> Iterator[Pair]:
             earlier = earlier_pairs(rewind, newest, start, end, reverse)
             # As in `_scan`: a record that has changed since is not read.
-            is_hidden = end == start + b"\x00" and start in rewind.first_changes
+            is_hidden = is_one_key(start, end) and start in rewind.first_changes
             present = iter(()) if is_hidden else stored.scan_part(start, end, reverse)
             for key, record in overlay(present, earlier, reverse):
                 if record is None:
@@ -418,7 +419,7 @@ class Transaction:
 
     def _scan_stored(self, start: bytes, end: bytes, verb: str) -> Iterator[Pair]:
         """Yield the pairs of a range as they were before the transaction."""
-        if end == start + b"\x00":
+        if is_one_key(start, end):
             if record := self._get_stored(start):
                 yield start, record
             return
