@@ -3,7 +3,6 @@
 Each folder is one subject. It imports only those before it in this list:
 
 version.py        the version
-futures.py        waiting for work that outlives its client
 failpoints.py     crash points for tests
 telemetry/        log lines, named events, durations
 open_files.py     the limit of open files, and the reserve for storage and peers

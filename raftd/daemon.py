@@ -23,6 +23,7 @@ from raftd.bootstrap import StartRefused, open_member, will_join
 from raftd.check_config import stored_token
 from raftd.config.daemon_config import ConfigError, DaemonConfig
 from raftd.config.reload import Reloader
+from raftd.consensus.unexpected import is_fatal
 from raftd.etcd.port import etcd_server
 from raftd.member import Member
 from raftd.next_start import NextStart
@@ -33,7 +34,6 @@ from raftd.process.watchdog import Watchdog
 from raftd.service.capacity import places
 from raftd.service.handlers.process import ProcessService
 from raftd.service.remote import RemoteConnection
-from raftd.service.service import is_fatal
 from raftd.service.unix_socket import AdminServer, SocketInUse
 from raftd.state_machine.applier import ApplyError
 from raftd.state_machine.interface import MachineError

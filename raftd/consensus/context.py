@@ -34,6 +34,9 @@ class EventLoop(Protocol):
     def call_at(self, when: float, callback: Callable[[], None]) -> Timer:
         """Call at a time of the loop's clock."""
 
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """Report an exception that nothing has handled."""
+
 
 class Network(Protocol):
     """The links to the other members."""

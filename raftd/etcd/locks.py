@@ -8,12 +8,12 @@ import asyncio
 import contextlib
 from typing import Final
 
+from raftd.consensus.unexpected import result_of
 from raftd.etcd import commands, errors, keys, leases
 from raftd.etcd.call import EtcdCall
 from raftd.etcd.errors import EtcdError, Status
 from raftd.etcd.proto import etcd_pb2 as pb
 from raftd.etcd.watches import check_task_limit, follow
-from raftd.futures import result_of
 from raftd.service.changes import ChangeReader
 from raftd.state_machine.interface import HistoryCompacted
 from raftd.state_machine.kv.claims import claim_key
@@ -175,7 +175,7 @@ async def _put_claim(call: EtcdCall, name: bytes, lease: int, value: bytes) -> p
     Such a key is no claim. With the lease it would be one, and its old create revision would put
     it before the holder.
     """
-    key = claim_key(name, lease)
+    node, key = call.backend.member.consensus, claim_key(name, lease)
     is_no_claim = [
         pb.Compare(key=key, target=pb.Compare.VERSION, result=pb.Compare.GREATER, version=0),
         pb.Compare(key=key, target=pb.Compare.LEASE, result=pb.Compare.NOT_EQUAL, lease=lease),
@@ -192,7 +192,7 @@ async def _put_claim(call: EtcdCall, name: bytes, lease: int, value: bytes) -> p
     while True:
         claiming = call.invoke(keys.txn, pb.TxnRequest(compare=is_no_claim, failure=[put]))
         try:
-            answer: pb.TxnResponse = await result_of(claiming, EtcdError)
+            answer: pb.TxnResponse = await result_of(node, claiming, EtcdError)
         except BaseException:
             claiming.add_done_callback(withdraw)
             raise

@@ -9,11 +9,11 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
-from typing import Any, Final, TypeGuard
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from raft import Error, InvariantViolation
+from raft import Error
 from raftd.consensus.pending import (
     CallbackClient,
     Client,
@@ -22,6 +22,7 @@ from raftd.consensus.pending import (
     no_such_machine,
     over_limit,
 )
+from raftd.consensus.unexpected import contain
 from raftd.member import Member
 from raftd.membership.change import error_of
 from raftd.service.access import rule_of
@@ -35,13 +36,11 @@ from raftd.service.gate import Gate
 from raftd.service.handler import Caller, Handler, seconds_of, seconds_within
 from raftd.service.leases import LeaseRequest
 from raftd.service.relay import Relaying
-from raftd.state_machine.applier import Applied, ApplyError, ApplyOutcome, EntryKind
-from raftd.state_machine.interface import MachineError
+from raftd.state_machine.applier import Applied, ApplyOutcome, EntryKind
 from raftd.state_machine.kv.commands import recorded_at
 from raftd.state_machine.kv.machine import KvMachine
 from raftd.state_machine.registry import BUILT_IN
 from raftd.storage.cluster_settings import NAMED_MACHINES_VERSION, PREREQUISITES_VERSION
-from raftd.storage.kvstore import StoreClosed, StoreError
 from raftd.telemetry.logger import Log
 from raftwire import limits
 from raftwire.admin import Request, Response
@@ -49,15 +48,9 @@ from raftwire.errors import AdminError, Code, Outcome
 from raftwire.peer import ControlCommand
 from raftwire.proto import admin_pb2 as pb
 
-_FATAL: Final = (StoreError, InvariantViolation, MachineError, ApplyError)
 _SUBMITTED: Final = Outcome.SUBMITTED.number
 _WAIT_NONE: Final = pb.ProposeRequest.WAIT_NONE
 _STALE: Final = pb.QueryRequest.STALE
-
-
-def is_fatal(error: object) -> TypeGuard[Exception]:
-    """Return whether the node must stop after this error, wherever it was raised."""
-    return isinstance(error, _FATAL) and not isinstance(error, StoreClosed)
 
 
 class Service(Relaying):
@@ -252,11 +245,7 @@ class Service(Relaying):
 
         The node stops if the error means that its data is damaged.
         """
-        context = {"message": "a request of a client failed", "exception": error}
-        self.member.loop.call_exception_handler(context)
-        # Not left to that handler: an embedded node shares it with its program.
-        if is_fatal(error):
-            self.member.consensus.fail(error)
+        contain(self.member.consensus, error)
 
     async def _answer(self, caller: Caller, request: Request, body: str) -> str:
         """Send the answers; return "ok", or the code of an error that another member has sent."""

@@ -13,8 +13,8 @@ from raftd.consensus.flush import SETTLE_BYTES, Threads
 from raftd.consensus.log_size import InheritedLog
 from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
+from raftd.consensus.unexpected import result_of
 from raftd.failpoints import hit
-from raftd.futures import result_of
 from raftd.snapshot.files import PartialFile, SnapshotFile, SnapshotStore
 from raftd.snapshot.format import FAMILIES, SnapshotHeader, StreamWriter
 from raftd.state_machine.applier import Applier
@@ -192,7 +192,7 @@ class SnapshotMaker:
         """Like `fresh`, but read an existing file before it is returned."""
         if (newest := self._files.latest(self._applier.index)) is not None:
             try:
-                await result_of(self._verification(newest), OSError)
+                await result_of(self._node, self._verification(newest), OSError)
             except OSError as error:
                 raise AdminError(
                     Code.QUOTA,

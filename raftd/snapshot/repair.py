@@ -21,9 +21,9 @@ from raftd.consensus.loop import RaftLoop
 from raftd.consensus.persist import Replica
 from raftd.consensus.sync import REPORT_SECONDS
 from raftd.consensus.tolerance import DISPUTE_ADVICE, ids_in_prose
+from raftd.consensus.unexpected import result_of
 from raftd.duties.witnesses import Witnesses
 from raftd.failpoints import hit
-from raftd.futures import result_of
 from raftd.snapshot.files import SnapshotFile, SnapshotStore
 from raftd.snapshot.install import Stager
 from raftd.snapshot.make import SnapshotMaker
@@ -174,7 +174,7 @@ class Repair:
         # A repair and a leader's snapshot may both ask, and the file can be moved only once.
         if self._saving is None or self._saving.done():
             self._saving = asyncio.create_task(self._save(self._backup_path()), name="save")
-        await result_of(self._saving, AdminError)
+        await result_of(self._node, self._saving, AdminError)
 
     async def _intact_snapshot(self) -> SnapshotFile:
         """Return a verified snapshot of the present state. That of an idle node may be old."""
@@ -252,7 +252,7 @@ class Repair:
         if self._task is None and plan is not None:
             self._task = asyncio.create_task(self._run(plan, ask), name="repair")
             self._task.add_done_callback(self._ended)
-        return None if self._task is None else await result_of(self._task, AdminError)
+        return None if self._task is None else await result_of(self._node, self._task, AdminError)
 
     def _ended(self, task: "asyncio.Task[RepairPlan]") -> None:
         self._task = None
