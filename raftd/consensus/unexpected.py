@@ -1,7 +1,8 @@
 """Unexpected errors in work for a client, also after that client has gone."""
 
 import asyncio
-from typing import Final, TypeGuard
+from dataclasses import dataclass
+from typing import Any, Final, TypeGuard
 
 from raft import InvariantViolation
 from raftd.consensus.loop import RaftLoop
@@ -10,6 +11,8 @@ from raftd.state_machine.interface import MachineError
 from raftd.storage.kvstore import StoreClosed, StoreError
 
 _FATAL: Final = (StoreError, InvariantViolation, MachineError, ApplyError)
+_REPORTED: Final = "_raftd_reported"
+"""Marks the exception of shared work, which each request that waits for it raises again."""
 
 
 def is_fatal(error: object) -> TypeGuard[Exception]:
@@ -19,9 +22,7 @@ def is_fatal(error: object) -> TypeGuard[Exception]:
 
 def contain(node: RaftLoop, error: BaseException) -> None:
     """Report an unexpected error, and stop the node if it means that its data is damaged."""
-    # Requests that share a task all get the same exception from it.
-    if "_raftd_reported" not in vars(error):
-        vars(error)["_raftd_reported"] = True
+    if _REPORTED not in vars(error):
         context = {"message": "a request of a client failed", "exception": error}
         node.loop.call_exception_handler(context)
     # Not left to that handler: an embedded node shares it with its program.
@@ -30,21 +31,28 @@ def contain(node: RaftLoop, error: BaseException) -> None:
 
 
 async def result_of[T](node: RaftLoop, future: asyncio.Future[T], expected: type[Exception]) -> T:
-    """Like ``asyncio.shield``, for a future that may fail with ``expected`` in normal operation.
+    """Wait for a future that goes on if its waiters are cancelled.
 
-    After a cancellation, ``shield`` reports any exception of the future to the event loop's
-    handler. This ignores the expected ones, and passes the others to `contain`.
+    It may fail with ``expected`` in normal operation, which ``asyncio.shield`` would report after a
+    cancellation. Any other failure goes to `contain`, whether someone still waits or not.
     """
-
-    def ended(_: object) -> None:
-        error = None if future.cancelled() else future.exception()
-        if error is not None and not isinstance(error, expected):
-            contain(node, error)
-
     if not future.done():
-        try:
-            await asyncio.wait({future})
-        except asyncio.CancelledError:
-            future.add_done_callback(ended)
-            raise
+        check = _CheckFailure(node, expected)
+        future.remove_done_callback(check)  # Or each waiter would leave one behind.
+        future.add_done_callback(check)
+        await asyncio.wait({future})
     return future.result()
+
+
+@dataclass(frozen=True)
+class _CheckFailure:
+    """The done callback of `result_of`; those of all waiters are equal."""
+
+    node: RaftLoop
+    expected: type[Exception]
+
+    def __call__(self, future: asyncio.Future[Any]) -> None:
+        error = None if future.cancelled() else future.exception()
+        if error is not None and not isinstance(error, self.expected):
+            contain(self.node, error)
+            vars(error)[_REPORTED] = True

@@ -45,3 +45,35 @@ def test_a_failure_is_reported_once(kind, reports, stops, same_turn, leaving, st
     asyncio.run(run())
     assert node.loop.call_exception_handler.call_count == reports
     assert {call.args for call in node.fail.call_args_list} == ({(error,)} if stops else set())
+
+
+def test_waiters_that_leave_add_no_callbacks():
+    class Counting(asyncio.Future):
+        callbacks = 0
+
+        def add_done_callback(self, callback, **options):
+            self.callbacks += 1
+            super().add_done_callback(callback, **options)
+
+        def remove_done_callback(self, callback):
+            removed = super().remove_done_callback(callback)
+            self.callbacks -= removed
+            return removed
+
+    async def run():
+        node, future = Mock(), Counting()
+        for _ in range(10):
+            waiter = asyncio.create_task(result_of(node, future, OSError))
+            await asyncio.sleep(0)
+            waiter.cancel()
+            await asyncio.wait({waiter})
+        return future.callbacks
+
+    assert asyncio.run(run()) == 1
+
+
+def test_separate_requests_that_raise_the_same_exception_are_all_reported():
+    node, error = Mock(), KeyError("kept in a plug-in's module")
+    contain(node, error)
+    contain(node, error)
+    assert node.loop.call_exception_handler.call_count == 2
