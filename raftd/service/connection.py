@@ -14,7 +14,7 @@ from raftd.consensus.pending import Query, over_limit
 from raftd.service.access import Role, User, is_owner, role_of
 from raftd.service.answers import under_code
 from raftd.service.budget import Account
-from raftd.service.handler import Caller
+from raftd.service.handler import Caller, CallerGone
 from raftd.service.member_requests import MemberRequests
 from raftd.service.pacing import PacedProtocol
 from raftd.service.service import Service
@@ -222,14 +222,14 @@ class AdminConnection(Caller, PacedProtocol):
         transport.close()
 
     async def drain(self) -> None:
-        """Wait until more answers may be sent; raises ConnectionError if the client is gone."""
+        """Wait until more answers may be sent; raises `CallerGone` if the client is gone."""
         if len(self._out) > _BUFFER_BYTES_MAX:
             self.flush()
         if self._blocked is not None:
             # Shielded: other streams of this client wait for it too, and this one may be cancelled.
             await asyncio.shield(self._blocked)
         if self.gone:
-            raise ConnectionResetError("the client is gone")
+            raise CallerGone("the client is gone")
 
     def pause_writing(self) -> None:
         """Make no more answers: the client does not read them."""

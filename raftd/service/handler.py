@@ -18,6 +18,10 @@ from raftwire.errors import AdminError
 from raftwire.limits import REQUEST_TIMEOUT_MS, REQUEST_TIMEOUT_MS_MAX
 
 
+class CallerGone(ConnectionResetError):
+    """The client of a request has gone."""
+
+
 class Caller(ABC):
     """A client whose requests this node serves.
 
@@ -40,7 +44,7 @@ class Caller(ABC):
         """Send an answer; ``more``: others to the same request follow."""
 
     async def drain(self) -> None:  # noqa: B027  (most callers never wait)
-        """Wait until more answers may be sent; raises ConnectionError if the client is gone."""
+        """Wait until more answers may be sent; raises `CallerGone` if the client is gone."""
 
     def send(self, response: Response) -> None:
         """Send an answer with the header of this node."""

@@ -33,7 +33,7 @@ from raftd.service.budget import Rounds
 from raftd.service.capacity import Capacity, Malformed, OverLimit
 from raftd.service.changes import SharedPages, WatchNotifier
 from raftd.service.gate import Gate
-from raftd.service.handler import Caller, Handler, seconds_of, seconds_within
+from raftd.service.handler import Caller, CallerGone, Handler, seconds_of, seconds_within
 from raftd.service.leases import LeaseRequest
 from raftd.service.relay import Relaying
 from raftd.state_machine.applier import Applied, ApplyOutcome, EntryKind
@@ -220,7 +220,7 @@ class Service(Relaying):
         code = str(Code.CONNECTION_LOST_UNKNOWN)
         try:
             code = await self.rounds.run(self._answer(caller, request, body), caller.account)
-        except ConnectionError:
+        except CallerGone:
             return
         except (AdminError, Error) as error:
             refused = error if isinstance(error, AdminError) else error_of(error)

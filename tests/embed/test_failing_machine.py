@@ -35,6 +35,8 @@ class Echo(raftd.StateMachine):
         (ValueError(HALF_EMOJI), Code.INTERNAL, r"ValueError: \ud83d"),
         (TextlessRefusal(404), Code.INTERNAL, "TypeError"),
         (Textless(404), Code.INTERNAL, "Textless"),
+        # Not to be taken for the end of the client's own connection.
+        (ConnectionRefusedError("no database"), Code.INTERNAL, "no database"),
     ],
 )
 def test_a_read_is_answered_whatever_the_text_of_its_error(start, error, code, text):
