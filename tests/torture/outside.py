@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from tests.harness.processes import Node, Threads, wait_for
 from tests.harness.remote import client_files, make_certificates, node_arguments
 from tests.torture import faults
 from tests.torture.proxy import between
+from tests.torture.recovery import STAMP
 from tests.torture.scene import RAFTCTL
 from tests.torture.spaces import LOSSY, RESET, SpaceScene
 
@@ -78,6 +80,7 @@ class Keepers(Threads):
         self._failures: list[BaseException] = []
         self._held: list[float] = []
         self._holding = 0
+        self._lost_at: list[str] = []
         jobs = (self._blocking, lambda: asyncio.run(self._asyncio()))
         super().__init__(partial(self._run, job) for job in jobs)
 
@@ -96,15 +99,18 @@ class Keepers(Threads):
             self._failures.append(error)
         self._held.append(time.monotonic() - began)
 
+    def _note_loss(self) -> None:
+        self._lost_at.append(datetime.now(UTC).strftime(STAMP))
+
     def _blocking(self) -> None:
         client = self._scene.remote(self._scene.sockets()[:1])
-        with client, client.lock("held-blocking", ttl=TTL):
+        with client, client.lock("held-blocking", ttl=TTL, on_lost=self._note_loss):
             self._holding += 1
             self._stop.wait()
 
     async def _asyncio(self) -> None:
         client = self._scene.remote(self._scene.sockets()[-1:], AsyncClient)
-        async with client, client.lock("held-asyncio", ttl=TTL):
+        async with client, client.lock("held-asyncio", ttl=TTL, on_lost=self._note_loss):
             self._holding += 1
             while not self._stop.is_set():  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
@@ -113,15 +119,33 @@ class Keepers(Threads):
         """Raise a Violation if a lock was lost."""
         for error in self._failures:
             if isinstance(error, LockLost):
-                raise Violation("lock", f"with a majority reachable, {error}") from error
+                when = " and ".join(self._lost_at)
+                raise Violation("lock", f"with a majority reachable, {error} ({when})") from error
             raise error
         tally.kept_seconds = sum(self._held)
 
 
-class _Lasting:
-    """Some of these faults last longer than a lease, so only moving on keeps the lock."""
+class _Alone:
+    """A fault that begins only when all nodes have recovered from the one before."""
 
     alone = True
+
+    def begin(self) -> None:
+        self.wait_for_all()
+        super().begin()
+
+    def wait_for_all(self) -> None:
+        # Writes go on while the last victim still starts; a second one would leave no majority.
+        def follow_one_leader() -> bool:
+            statuses = self.scene.statuses()
+            leaders = {status.leader for status in statuses.values()}
+            return len(statuses) == len(self.scene.nodes) and len(leaders) == 1 and 0 not in leaders
+
+        wait_for("all nodes to follow one leader", follow_one_leader)
+
+
+class _Lasting(_Alone):
+    """Some of these faults last longer than a lease, so only moving on keeps the lock."""
 
     @property
     def hold(self) -> float:
@@ -166,6 +190,7 @@ class ClientLoss(_Lasting, faults.Links):
         return between([CLIENTS], self.ids())
 
     def begin(self) -> None:
+        self.wait_for_all()
         part = self.rng.choice((0.02, 0.1, 0.2))
         self.note = f"{part:.0%}"
         self.scene.network.rule(self.links(), LOSSY, part)
@@ -175,5 +200,5 @@ def kinds() -> list[type[faults.Fault]]:
     """Return the faults that leave a majority reachable."""
     of_nodes = (faults.Kill, faults.KillLeader, faults.Pause, faults.PauseLeader, faults.Isolate)
     lasting = [type(kind.__name__, (_Lasting, kind), {"weight": 2.0}) for kind in of_nodes]
-    transfer = type("Transfer", (faults.Transfer,), {"alone": True})
+    transfer = type("Transfer", (_Alone, faults.Transfer), {})
     return [*lasting, transfer, ClientsCutOff, ClientsReset, HostGone, ClientLoss]
