@@ -41,14 +41,14 @@ WITH_ARGUMENTS = in_later_releases(
 ) | {(FOURTH, "lease_registry"): (["7"], [f"workers: {count}" for count in "1110"])}
 """The arguments before the socket, and the lines printed."""
 EMBEDDED = {
-    (SECOND, "raftd_embed_1"): "\n10\n",
-    (SECOND, "raftd_embed_2"): "working in term",
+    (SECOND, "raftd_embed_1"): "10",
+    (SECOND, "raftd_embed_2"): r"working in term \d+",
     (SECOND, "readme_2"): "working",
     **in_later_releases(
-        {"counter": "\n10\n", "leader_job": "working in term", "readme_node": "\n3\n"}
+        {"counter": "10", "leader_job": r"working in term \d+", "readme_node": "3"}
     ),
 }
-"""What each prints."""
+"""A line that one of the three members prints."""
 WEB = (SECOND, "raftd_embed_3")
 WEB_SERVERS = in_later_releases(
     {
@@ -126,22 +126,27 @@ def test_the_asyncio_client_and_the_client_of_generated_code(release, tmp_path):
 
 @contextlib.contextmanager
 def three_members(text, folder, arguments):
-    """Run a program three times, on free ports in place of 7001 to 7003."""
+    """Run a program three times, on free ports in place of 7001 to 7003.
+
+    Yield a function that returns the lines printed so far, and fails if a member has ended.
+    """
     ports = {n: free_port() for n in (1, 2, 3)}
     text = text.replace("ADDRESS % id for id in", f'"127.0.0.1:%d" % {ports}[id] for id in')
     text = re.sub(r":7[01]0(\d)", lambda n: f":{ports[int(n[1])]}", text)
-    with (folder / "out").open("ab") as out:
-        started = [
-            subprocess.Popen(
-                [sys.executable, "-u", "-c", text, *map(str, arguments(n))],
-                cwd=folder,
-                env=environment(),
-                stdout=out,
-            )
-            for n in ports
-        ]
+    # In one file, the members' unbuffered lines could run into each other.
+    outputs = {n: folder / f"{n}.out" for n in ports}
+    started = []
+
+    def printed():
+        assert [process.poll() for process in started] == [None] * len(ports)
+        return [line for path in outputs.values() for line in path.read_text().splitlines()]
+
     try:
-        yield (folder / "out").read_text
+        for n, path in outputs.items():
+            command = [sys.executable, "-u", "-c", text, *map(str, arguments(n))]
+            with path.open("wb") as out:
+                started.append(subprocess.Popen(command, cwd=folder, env=environment(), stdout=out))
+        yield printed
     finally:
         for process in started:
             process.kill()
@@ -165,8 +170,9 @@ def test_a_program_with_an_embedded_node(release, name, short_dir):
     if name == "readme_2":  # It leaves these two to the reader.
         program += "async def work(): print('working'); await asyncio.sleep(600)\n"
         program += "asyncio.run(main(int(sys.argv[1])))\n"
+    expected = re.compile(EMBEDDED[release, name])
     with three_members(program, short_dir, lambda n: [n]) as printed:
-        wait_for("its output", lambda: EMBEDDED[release, name] in printed(), 60)
+        wait_for("its output", lambda: any(map(expected.fullmatch, printed())), 60)
 
 
 def test_the_web_application_with_an_embedded_node(short_dir):
