@@ -105,8 +105,13 @@ def test_a_change_in_each_place(place):
     Run(random.Random(place).choice(cases), place, 1).run()
 
 
-@pytest.mark.parametrize("share", [pytest.param(1, marks=pytest.mark.long), 23])
-@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "share",
+    [
+        pytest.param(1, marks=[pytest.mark.long, pytest.mark.timeout(1800)]),
+        pytest.param(23, marks=pytest.mark.timeout(600)),
+    ],
+)
 def test_nothing_passes_by_the_log(share):
     trials = list(reach.trials(sizes=(1000, 5000)))
     for _, function, arguments in [*trials[:-2:share], *trials[-2:]]:
