@@ -308,6 +308,37 @@ def test_keep_alive_continues_while_its_node_restarts() -> None:
             keeper.expect("ends in")
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["killed", "frozen"])
+def test_held_locks_outlast_a_short_loss_of_the_majority(fault):
+    ttl = 30
+
+    def lose_the_majority(three, client):
+        # This lease is younger than those of the locks, and nobody renews it.
+        client.kv.put("witness", "", lease=client.kv.grant(ttl))
+        victims = [three[three.leader()], three[three.follower()]]
+        for node in victims:
+            node.kill() if fault == "killed" else node.signal(signal.SIGSTOP)
+        time.sleep(ttl / 3 + 1)  # The length of the outage: a renewal is due within it.
+        for node in victims:
+            node.start() if fault == "killed" else node.signal(signal.SIGCONT)
+        three.settle()
+        wait_for("the end of the witness", lambda: not client.kv.count("witness"), 3 * ttl)
+
+    async def main(three, client):
+        async with AsyncClient(sockets(three)) as other, other.lock("b", ttl=ttl) as second:
+            with client.lock("a", ttl=ttl) as first:
+                await asyncio.to_thread(lose_the_majority, three, client)
+                assert (await other.holder("a")).create_revision == first.token
+                assert (await other.holder("b")).create_revision == second.token
+
+    with (
+        running_cluster(3, "--state-machine", "kv") as three,
+        three.client(timeout=DEADLINE) as client,
+    ):
+        asyncio.run(main(three, client))
+
+
 # ---- the holder watches the lock -----------------------------------------------------------------
 
 REMOVALS = {
