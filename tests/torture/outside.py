@@ -136,12 +136,15 @@ class _Alone:
 
     def wait_for_all(self) -> None:
         # Writes go on while the last victim still starts; a second one would leave no majority.
-        def follow_one_leader() -> bool:
+        def are_in_sync() -> bool:
+            self.scene.check_alive()
             statuses = self.scene.statuses()
             leaders = {status.leader for status in statuses.values()}
-            return len(statuses) == len(self.scene.nodes) and len(leaders) == 1 and 0 not in leaders
+            if len(statuses) < len(self.scene.nodes) or len(leaders) > 1 or 0 in leaders:
+                return False
+            return statuses[leaders.pop()].health.tolerance >= self.minority()
 
-        wait_for("all nodes to follow one leader", follow_one_leader)
+        wait_for("all nodes to be in sync with one leader", are_in_sync)
 
 
 class _Lasting(_Alone):
