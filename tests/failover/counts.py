@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 WORKERS = 6
 WATCHERS = {"go": 24, "aetcd": 3, "raftwire": 3}
-"""Go's client chooses the member for a watch at random, so it gets more of them."""
+"""Go's client may reopen a watch on any member, so it gets more of them."""
 
 IN_FLIGHT = WORKERS // 2
 """Calls that may be in flight at one member at the moment of a fault."""
@@ -38,8 +38,8 @@ def worse(ours, theirs):
     """Return the counts in which ``ours`` is worse by more than chance.
 
     It is chance whether a worker has a call in flight at the moment of a fault, and when within an
-    election timeout the election begins. Watches are spread at random, so one member may have twice
-    as many as in another run.
+    election timeout the election begins. A watch that has ended may be reopened on the same member,
+    and end again.
     """
     found = {
         "failed calls": ours.of("failed") > theirs.of("failed") + IN_FLIGHT,

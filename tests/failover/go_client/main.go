@@ -21,7 +21,7 @@ import (
 var (
 	addresses = flag.String("addresses", "", "client ports, with commas between them")
 	workers   = flag.Int("workers", 0, "clients that write and read")
-	watchers  = flag.Int("watchers", 0, "clients that watch the key of the first worker")
+	watchers  = flag.Int("watchers", 0, "streams that watch the key of the first worker")
 	holders   = flag.Int("holders", 0, "clients that hold a lock each")
 	timeout   = flag.Duration("timeout", 0, "of a call")
 	pause     = flag.Duration("pause", 0, "after a call")
@@ -59,18 +59,20 @@ func work(number int, ready func()) {
 	must(err)
 	ready()
 	acknowledged, written := int64(0), time.Now()
-	call := func(do func(context.Context) error) {
+	call := func(do func(context.Context) error) bool {
 		ctx, cancel := context.WithTimeout(context.Background(), *timeout)
 		defer cancel()
-		if err := do(ctx); err != nil {
+		err := do(ctx)
+		if err != nil {
 			report("failed", err.Error())
 		} else {
 			report("done", "")
 		}
 		time.Sleep(*pause)
+		return err == nil
 	}
 	for value := 1; !stopping.Load(); value++ {
-		call(func(ctx context.Context) error {
+		succeeded := call(func(ctx context.Context) error {
 			put, err := client.Put(ctx, key, strconv.Itoa(value))
 			if err == nil {
 				report("gap", time.Since(written).Seconds())
@@ -78,7 +80,7 @@ func work(number int, ready func()) {
 			}
 			return err
 		})
-		call(func(ctx context.Context) error {
+		succeeded = succeeded && call(func(ctx context.Context) error {
 			found, err := client.Get(ctx, key)
 			if err != nil {
 				return err
@@ -93,7 +95,13 @@ func work(number int, ready func()) {
 			return nil
 		})
 		// Turns of equal length could send each kind of call to the same member every time.
-		for i := 0; i < 1+value%2; i++ {
+		reads := 1 + value%2
+		if !succeeded {
+			// The client asks three members in turn, so the next put meets the one that has failed.
+			// Otherwise chance would decide whether a run has this case, which has the longest gap.
+			reads = 2
+		}
+		for i := 0; i < reads; i++ {
 			call(func(ctx context.Context) error {
 				found, err := client.Get(ctx, "constant", clientv3.WithSerializable())
 				if err == nil && len(found.Kvs) == 0 {
@@ -106,14 +114,14 @@ func work(number int, ready func()) {
 	report("gap", time.Since(written).Seconds())
 }
 
-func watch(seen *atomic.Int64, ready func()) {
-	client, start := connect(), int64(1)
+func watch(watcher clientv3.Watcher, seen *atomic.Int64, ready func()) {
+	start := int64(1)
 	// Calls go to the members that are connected, so the first one would get all watches.
 	time.Sleep(500 * time.Millisecond)
 	for {
 		ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(context.Background()))
 		why := "closed"
-		for response := range client.Watch(ctx, keyOf(0), clientv3.WithRev(start)) {
+		for response := range watcher.Watch(ctx, keyOf(0), clientv3.WithRev(start)) {
 			if response.Err() != nil {
 				why = response.Err().Error()
 			}
@@ -167,8 +175,10 @@ func main() {
 		}(number)
 	}
 	seen := make([]atomic.Int64, *watchers)
+	// One client spreads its streams evenly over the members; a client each would do so at random.
+	watching := connect()
 	for number := range seen {
-		go watch(&seen[number], ready.Done)
+		go watch(clientv3.NewWatcher(watching), &seen[number], ready.Done)
 	}
 	var checks []func()
 	for number := 0; number < *holders; number++ {
