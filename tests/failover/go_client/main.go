@@ -1,4 +1,5 @@
-// The workload of clients.py, through etcd's own client. See there for the protocol.
+// The workload of clients.py, through etcd's own client. See there for the protocol. Here the
+// watchers share a client, and a turn is three calls long from a failure to the next put.
 package main
 
 import (
