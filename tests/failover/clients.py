@@ -8,7 +8,7 @@ addresses. The program runs until its input ends, and prints one line of JSON fo
     ["done", ""]          a call has succeeded
     ["gap", SECONDS]      a worker has had no write acknowledged for so long
     ["failed", WHY]       a call has failed
-    ["wrong", WHY]        an answer was wrong or empty
+    ["wrong", WHY]        an answer was wrong or empty, or a watch has stalled
     ["ended", WHY]        a watch has ended, and is started again
     ["lost", WHY]         a lock was lost
 """
@@ -143,11 +143,13 @@ class Workload:
             report("gap", time.monotonic() - written)
             written = time.monotonic()
 
-        async def read():
+        async def read(value):
             if not (found := await client.get(key)):
                 report("wrong", "a linearizable read is empty")
             elif found.mod_revision < acknowledged:
                 report("wrong", "a linearizable read is old")
+            elif found.version > value + 1:
+                report("wrong", "a put was applied twice")
             elif number == 0:
                 self._last_version = found.version
 
@@ -157,7 +159,7 @@ class Workload:
 
         for value in itertools.takewhile(lambda _: not self._stopping, itertools.count(1)):
             await call(write(value))
-            await call(read())
+            await call(read(value))
             for _ in range(1 + value % 2):
                 await call(read_stale())
         report("gap", time.monotonic() - written)
@@ -206,7 +208,7 @@ class Workload:
                 await asyncio.wait_for(self._until_seen(self._last_version), 2 * self._timeout)
             for version in self._seen:
                 if version < self._last_version:
-                    report("ended", "it gets no more changes")
+                    report("wrong", "a watch gets no more changes")
             os._exit(0)  # Closing the clients would be reported as ended watches.
 
 

@@ -43,9 +43,9 @@ def worse(ours, theirs):
     """
     found = {
         "failed calls": ours.of("failed") > theirs.of("failed") + IN_FLIGHT,
-        "wrong answers": ours.of("wrong") > theirs.of("wrong"),
+        "wrong answers": ours.of("wrong") > 0,
         "ended watches": ours.of("ended") > 2 * theirs.of("ended"),
-        "lost locks": ours.of("lost") > theirs.of("lost"),
+        "lost locks": ours.of("lost") > 0,
         "longest gap": ours.gap > theirs.gap + ELECTION_SECONDS,
     }
     return [name for name, is_worse in found.items() if is_worse]

@@ -1,5 +1,6 @@
 // The workload of clients.py, through etcd's own client. See there for the protocol. Here the
-// watchers share a client, and a turn is three calls long from a failure to the next put.
+// watchers share a client, each member has a reader of its own, and a worker makes only two
+// serializable reads between a failed put or linearizable read and its next put.
 package main
 
 import (
@@ -30,6 +31,7 @@ var (
 
 	stopping    atomic.Bool
 	lastVersion atomic.Int64 // Of the watched key, as far as it was acknowledged.
+	lastWrites  sync.Map     // For each worker's key, the revision of the last acknowledged put.
 	output      sync.Mutex
 )
 
@@ -46,13 +48,17 @@ func must(err error) {
 	}
 }
 
-func connect() *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(*addresses, ",")})
+func connect() *clientv3.Client { return connectTo(strings.Split(*addresses, ",")...) }
+
+func connectTo(endpoints ...string) *clientv3.Client {
+	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints})
 	must(err)
 	return client
 }
 
-func keyOf(worker int) string { return fmt.Sprintf("go/%d", worker) }
+const prefix = "go/"
+
+func keyOf(worker int) string { return prefix + strconv.Itoa(worker) }
 
 func work(number int, ready func()) {
 	client, key := connect(), keyOf(number)
@@ -78,6 +84,7 @@ func work(number int, ready func()) {
 			if err == nil {
 				report("gap", time.Since(written).Seconds())
 				acknowledged, written = put.Header.Revision, time.Now()
+				lastWrites.Store(key, acknowledged)
 			}
 			return err
 		})
@@ -90,6 +97,8 @@ func work(number int, ready func()) {
 				report("wrong", "a linearizable read is empty")
 			} else if found.Kvs[0].ModRevision < acknowledged {
 				report("wrong", "a linearizable read is old")
+			} else if found.Kvs[0].Version > int64(value)+1 {
+				report("wrong", "a put was applied twice")
 			} else if number == 0 {
 				lastVersion.Store(found.Kvs[0].Version)
 			}
@@ -98,7 +107,7 @@ func work(number int, ready func()) {
 		// Turns of equal length could send each kind of call to the same member every time.
 		reads := 1 + value%2
 		if !succeeded {
-			// The client asks three members in turn, so the next put meets the one that has failed.
+			// While three members are connected, the next put meets the one that has failed.
 			// Otherwise chance would decide whether a run has this case, which has the longest gap.
 			reads = 2
 		}
@@ -113,6 +122,33 @@ func work(number int, ready func()) {
 		}
 	}
 	report("gap", time.Since(written).Seconds())
+}
+
+// probe checks the linearizable reads of one member. The workers cannot: at a member that does not
+// answer, they wait in their puts. A failure is no event, because this client has no other member.
+func probe(address string) {
+	client := connectTo(address)
+	for ; ; time.Sleep(*pause) {
+		missing := map[string]int64{}
+		lastWrites.Range(func(key, revision interface{}) bool {
+			missing[key.(string)] = revision.(int64)
+			return true
+		})
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		found, err := client.Get(ctx, prefix, clientv3.WithPrefix())
+		cancel()
+		if err != nil {
+			continue
+		}
+		for _, pair := range found.Kvs {
+			if pair.ModRevision >= missing[string(pair.Key)] {
+				delete(missing, string(pair.Key))
+			}
+		}
+		if len(missing) > 0 {
+			report("wrong", "a linearizable read of one member is old")
+		}
+	}
 }
 
 func watch(watcher clientv3.Watcher, seen *atomic.Int64, ready func()) {
@@ -181,6 +217,9 @@ func main() {
 	for number := range seen {
 		go watch(clientv3.NewWatcher(watching), &seen[number], ready.Done)
 	}
+	for _, address := range strings.Split(*addresses, ",") {
+		go probe(address)
+	}
 	var checks []func()
 	for number := 0; number < *holders; number++ {
 		checks = append(checks, hold(number))
@@ -200,7 +239,7 @@ func main() {
 			time.Sleep(*pause)
 		}
 		if seen[number].Load() < lastVersion.Load() {
-			report("ended", "it gets no more changes")
+			report("wrong", "a watch gets no more changes")
 		}
 	}
 }
