@@ -10,6 +10,7 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
+import raftwire.client  # noqa: F401  The check imports it late, when the user has changed.
 from raftctl.ports import free_port
 from raftd.check_config import check_start
 from raftd.config.daemon_config import load
