@@ -38,7 +38,9 @@ def answer(path):
 
 FLASK = """
 node.start()
-import flask
+import flask, multiprocessing
+# Otherwise the debugger's semaphore has a name, and outlives the killed processes.
+multiprocessing.set_start_method("fork")
 app = flask.Flask(__name__)
 app.get("/<path>")(answer)
 if __name__ == "__main__":
